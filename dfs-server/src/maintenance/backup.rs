@@ -132,6 +132,13 @@ impl Backup {
         Ok(())
     }
 
+    /// Reports the omitted objects as damaged, so that an earlier client keeps its copies.
+    pub(crate) fn report_omitted(&mut self) {
+        let omitted = self.omitted.drain(..).filter_map(|path| layout::object_at(&path));
+        let fault = "of the trash or time travel is missing or unavailable";
+        self.damaged.extend(omitted.map(|name| describe(name, fault)));
+    }
+
     /// Protects the backup of a client that deletes every object that is not listed, including its
     /// last copy of a missing one. Such a client installs files one by one and deletes only after
     /// the last, so a final file that fails leaves the backup updated and complete.

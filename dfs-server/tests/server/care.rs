@@ -265,3 +265,35 @@ fn regression_file_with_lost_data_is_returned_without_inline_data() {
         assert_eq!((content.data, content.manifest.unwrap().extents.len()), (None, 1));
     });
 }
+
+#[test]
+fn regression_earlier_backup_client_is_told_to_keep_lost_data_of_the_trash() {
+    run(async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start(dir.path()).await;
+        server.server.as_ref().unwrap().timeline.enable().await.unwrap();
+        let mut program = Program::new(&server).await;
+        let file = program.put("f", &[7; 100_000]).await.attr.unwrap();
+        program.delete("f", false).await.unwrap();
+        fs::remove_file(object_of(dir.path(), file.ino)).unwrap();
+        let counts = async |keeps_omitted| {
+            let request = BackupReq {
+                user: root(),
+                keeps_damaged: true,
+                keeps_omitted,
+                ..BackupReq::default()
+            };
+            let replies = care(&server).await.backup(tokio_stream::iter([request])).await;
+            let first = replies.unwrap().into_inner().message().await.unwrap().unwrap();
+            (first.damaged.len(), first.omitted.len())
+        };
+        let is_only_in_trash = async {
+            while counts(true).await != (0, 1) {
+                // Poll until the inode is freed.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(100), is_only_in_trash).await.unwrap();
+        assert_eq!(counts(false).await, (1, 0));
+    });
+}

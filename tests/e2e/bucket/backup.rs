@@ -267,6 +267,10 @@ fn regression_backups_keep_data_of_the_trash_that_the_server_has_lost() {
              done"
             ),
         );
+        let partly_corrupt = "
+            object=$(echo local/objects/??/??/*); chmod u+w $object; echo junk 1<>$object
+            dfs backup --repair local; dfs backup local; grep -ax 99999 $object";
+        site.sh(&server, partly_corrupt);
         site.s3.keys("/objects/").iter().for_each(|key| site.s3.put(key, b"junk"));
         site.fails(&server, &format!("dfs restore {BACKUP} new"), "is cut off or damaged");
     });

@@ -346,7 +346,8 @@ impl<'a> Update<'a> {
 
     /// Returns the objects that the new metadata refers to, and the defects of the new generation.
     fn assess(&mut self, files: &[BackupFile]) -> (BTreeSet<ObjectName>, Vec<String>) {
-        let mut referenced = objects_to_keep(files, &self.snapshot, &self.existing);
+        let mut referenced =
+            objects_to_keep(files, &self.snapshot, |it| self.existing.contains(it));
         self.summary.omitted = self.snapshot.omitted.len();
         let mut defects = Vec::new();
         for problem in std::mem::take(&mut self.snapshot.damaged) {

@@ -90,6 +90,7 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
     let metadata = staged.iter().find(|staged| staged.path == layout::METADATA);
     let metadata = &metadata.ok_or_else(|| Failure::line("the server sent no metadata"))?.temp;
     let (identity, conflict) = history::compare(&update.directory, old.as_ref(), metadata)?;
+    let is_same_history = conflict.is_none();
     if let Some(conflict) = conflict {
         if !options.force {
             let hint = "the backup is unchanged; check --server, back up into a new directory, or \
@@ -107,7 +108,7 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
     for (object, corrupt) in std::mem::take(&mut update.replaced) {
         generations::share_repair(&mut update.directory, object, corrupt)?;
     }
-    let (referenced, defects) = update.assess(&files);
+    let (referenced, defects) = update.assess(&files, is_same_history);
     let known: BTreeSet<_> = old.iter().flat_map(|old| &old.defects).collect();
     if defects.iter().any(|defect| !known.contains(defect)) {
         // The previous backup may have an intact older version of the affected files.
@@ -271,10 +272,18 @@ impl Update<'_> {
     }
 
     /// Returns the objects that the new metadata refers to, and the defects of the new backup.
-    fn assess(&mut self, files: &[BackupFile]) -> (BTreeSet<ObjectName>, Vec<String>) {
-        let mut referenced = objects_to_keep(files, &self.snapshot, &self.intact);
+    fn assess(
+        &mut self,
+        files: &[BackupFile],
+        is_same_history: bool,
+    ) -> (BTreeSet<ObjectName>, Vec<String>) {
+        // The intact blocks of a corrupt copy may be the last ones.
+        let has_copy = |object: &_| is_same_history && self.existing.contains_key(object);
+        let mut referenced = objects_to_keep(files, &self.snapshot, has_copy);
         self.summary.omitted = self.snapshot.omitted.len();
-        let mut defects = Vec::new();
+        let omitted = objects_to_keep(&[], &self.snapshot, has_copy);
+        let mut defects =
+            Vec::from_iter(omitted.difference(&self.intact).copied().map(object_path));
         for problem in std::mem::take(&mut self.snapshot.damaged) {
             let mut problem = text::safe(problem.as_bytes()).into_owned();
             match object_in(&problem) {
@@ -347,15 +356,15 @@ pub async fn receive(
     }
 }
 
-/// The objects among `files`, and the `intact` copies of those that the server has omitted.
+/// The objects among `files`, and those that the server has omitted if the backup `has_copy`.
 pub fn objects_to_keep(
     files: &[BackupFile],
     snapshot: &Snapshot,
-    intact: &BTreeSet<ObjectName>,
+    has_copy: impl Fn(&ObjectName) -> bool,
 ) -> BTreeSet<ObjectName> {
     let omitted = snapshot.omitted.iter().filter_map(|path| object_at(path));
     let listed = files.iter().filter_map(|file| object_at(&file.path));
-    listed.chain(omitted.filter(|object| intact.contains(object))).collect()
+    listed.chain(omitted.filter(has_copy)).collect()
 }
 
 /// Records that the object just received is corrupt, unless the server has said so with the cause.

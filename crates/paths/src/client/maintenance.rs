@@ -84,7 +84,12 @@ impl Maintenance<'_> {
         let begun = with_grace_retries(|| async {
             let (requests, asked) = mpsc::channel(1);
             let user = self.connection.user();
-            let first = BackupReq { user, keeps_damaged: true, ..BackupReq::default() };
+            let first = BackupReq {
+                user,
+                keeps_damaged: true,
+                keeps_omitted: true,
+                ..BackupReq::default()
+            };
             // The channel is new and holds one message.
             let _ = requests.try_send(first);
             let replies = body(self.service().backup(ReceiverStream::new(asked)).await)?;

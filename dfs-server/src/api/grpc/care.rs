@@ -101,6 +101,9 @@ impl Services {
         let (storage, secured) = (self.storage().await, self.security.is_some());
         let began_s = self.server.clock.wall().seconds;
         let mut backup = Box::pin(Backup::begin(&self.server, storage, secured)).await?;
+        if !first.keeps_omitted {
+            backup.report_omitted();
+        }
         if !backup.damaged.is_empty() && !first.keeps_damaged {
             backup.prevent_pruning();
         }
