@@ -30,6 +30,7 @@ mod permissions;
 mod prefetch;
 mod programs;
 mod quotas;
+mod removed_files;
 mod restart;
 mod restores;
 mod secured;
