@@ -255,3 +255,43 @@ fn snapshots_beyond_a_quota_are_shown_and_can_be_limited() {
         refused 'retain more than the quota' as 1000 dfs snapshot create /home s4"#,
     );
 }
+
+#[test]
+fn regression_files_without_a_name_share_the_room_of_their_quota() {
+    with_mounts(
+        r#"
+        mkdir a/q; dfs quota set /q --size 4M
+        save() { dd if=random bs=3M conv=fsync >&$1; }
+        exec 3> a/q/one 4> b/q/two; rm a/q/one b/q/two
+        save 3; refused 'quota exceeded' save 4
+        cp random b/q/named; rm b/q/named
+        exec 3>&-; eventually sync /dev/fd/4; cmp random /dev/fd/4"#,
+    );
+}
+
+#[test]
+fn regression_write_to_a_temporary_file_fails_at_the_quota_and_its_close_makes_room() {
+    with_mounts(
+        r#"
+        mkdir a/q; dfs quota set /q --size 4M
+        python3 -c "if True:
+            import errno, os
+            def removed():
+                fd = os.open('a/q/f', os.O_CREAT | os.O_RDWR); os.unlink('a/q/f'); return fd
+            for create in [removed, lambda: os.open('a/q', os.O_TMPFILE | os.O_RDWR)] * 3:
+                fd = create(); os.write(fd, b'x' * (4 << 20)); os.fsync(fd)
+                try: os.write(fd, b'x' * 4096); exit('the write succeeded')
+                except OSError as error: assert error.errno == errno.EDQUOT
+                os.close(fd)""#,
+    );
+}
+
+#[test]
+fn regression_removed_file_keeps_its_quota_after_its_directory_is_gone() {
+    with_mounts(
+        r#"
+        mkdir -p a/q/dir; dfs quota set /q --size 1M; exec 3> a/q/dir/f; rm -r a/q/dir
+        is_freed() { dfs fsck | grep '^3 files'; }; eventually is_freed
+        save() { dd if=random bs=3M conv=fsync >&3; }; refused 'quota exceeded' save"#,
+    );
+}

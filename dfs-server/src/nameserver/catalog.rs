@@ -2,6 +2,8 @@
 //!
 //! Only the committer changes them, after each commit and before the next.
 
+pub(super) mod unlinked;
+
 pub use super::eras::POINT_INTERVAL;
 
 use super::eras::Eras;
@@ -19,6 +21,7 @@ use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
+use unlinked::Unlinked;
 
 /// The tables and their locks.
 #[derive(Debug, Default)]
@@ -34,6 +37,7 @@ pub struct Catalog {
     steady_origin: OnceLock<i64>,
     /// The bytes that running uploads add to accounts.
     charges: Mutex<BTreeMap<Account, i64>>,
+    unlinked: Mutex<Unlinked>,
 }
 
 /// The limits of an account, and its usage.
@@ -188,6 +192,18 @@ pub fn accounts_of(view: &dyn Read, dir: Ino, uid: u32, gid: u32) -> Result<Vec<
     Ok(dirs.chain([Account::User(uid), Account::Group(gid)]).collect())
 }
 
+/// The accounts of a file. Without a name, it can outlast its directory.
+fn accounts_of_file(view: &dyn Read, file: &Attr) -> Result<Vec<Account>> {
+    let mut accounts = accounts_of(view, file.parent, file.uid, file.gid)?;
+    if file.nlink == 0 && !accounts.contains(&Account::Directory(Ino::ROOT)) {
+        let above = latest_removal(view, file.parent)?.map_or(vec![Ino::ROOT.0], |it| it.1.lineage);
+        accounts.extend(above.into_iter().map(|dir| Account::Directory(Ino(dir))));
+        accounts.sort_unstable();
+        accounts.dedup();
+    }
+    Ok(accounts)
+}
+
 /// The error for a change that a quota refuses.
 pub fn exceeded(account: Account) -> FsError {
     let whose = match account {
@@ -304,8 +320,15 @@ impl Catalog {
         if bytes <= 0 || self.tables().quotas.is_empty() {
             return Ok(());
         }
-        let accounts = accounts_of(view, file.parent, file.uid, file.gid)?;
-        self.admit(&accounts, |_, _| bytes)
+        let accounts = accounts_of_file(view, file)?;
+        match file.nlink {
+            0 => self.admit_unlinked(
+                file.ino,
+                &accounts,
+                bytes.saturating_add(Usage::of(file).bytes),
+            ),
+            _ => self.admit(&accounts, |_, _| bytes),
+        }
     }
 
     fn admit(&self, accounts: &[Account], growth: impl Fn(&Account, i64) -> i64) -> Result<()> {
@@ -326,12 +349,14 @@ impl Catalog {
     pub(crate) fn file_bytes_max(&self, view: &dyn Read, ino: Ino) -> Result<Option<u64>> {
         let row = if self.tables().quotas.is_empty() { None } else { view.inode(ino)? };
         let Some(Inode { attr, .. }) = row else { return Ok(None) };
-        let (accounts, tables) =
-            (accounts_of(view, attr.parent, attr.uid, attr.gid)?, self.tables());
+        let (accounts, tables) = (accounts_of_file(view, &attr)?, self.tables());
         let quotas = accounts.iter().filter_map(|account| tables.quotas.get(account));
         let room =
             |quota: &Quota| Some(quota.limits.bytes?.saturating_sub_signed(quota.usage.bytes));
-        let blocks = quotas.filter_map(room).min().map(|room| room / 512 + attr.blocks);
+        let blocks = quotas.filter_map(room).min().map(|room| match attr.nlink {
+            0 => attr.blocks.max(room / 512),
+            _ => attr.blocks + room / 512,
+        });
         Ok(blocks.map(|blocks| blocks.saturating_mul(512)))
     }
 
@@ -365,6 +390,11 @@ impl Catalog {
         }
     }
 
+    /// Lock it before the tables.
+    pub(super) fn unlinked(&self) -> MutexGuard<'_, Unlinked> {
+        self.unlinked.lock().expect("no panic under this lock")
+    }
+
     fn charges(&self) -> MutexGuard<'_, BTreeMap<Account, i64>> {
         self.charges.lock().expect("no panic under this lock")
     }
@@ -388,4 +418,21 @@ pub(super) fn latest_removal(store: &dyn Read, ino: Ino) -> Result<Option<(u64, 
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::metadata::{MemoryStore, Overlay};
+
+    #[test]
+    fn regression_index_row_without_its_entry_does_not_hide_an_earlier_entry() {
+        let (entry, mut batch) = (Removal { ino: 5, ..Removal::default() }, Batch::default());
+        batch.records.insert(Table::Removal.key(&[1]), Some(entry.to_bytes()));
+        for id in [1, 2] {
+            batch.records.extend(entry.index_keys(id).map(|key| (key, Some(Vec::new()))));
+        }
+        let view = Overlay { store: &MemoryStore::new(), batch: &batch };
+        assert_eq!(latest_removal(&view, Ino(5)), Ok(Some((1, entry))));
+    }
 }

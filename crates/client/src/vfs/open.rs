@@ -53,18 +53,7 @@ impl Vfs {
         let reply = self.client.change(creds, Key::touched_by(dir, &name), request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
         let opened = match reply.created {
-            true if self.client.config.strict => {
-                let flags = OpenFlags { truncate: false, ..flags };
-                self.open_strict(creds, attr.ino, flags).await?
-            }
-            true => {
-                let grant = reply.grant.as_ref().map(held);
-                let opened = self.content.opener.open_created(creds, &attr, grant, flags).await?;
-                let bytes_max = reply.grant.and_then(|grant| grant.file_bytes_max);
-                self.content.services.files.handles.get(opened.fh)?.file.lock().bytes_max =
-                    bytes_max;
-                opened
-            }
+            true => self.open_new(creds, &attr, reply.grant, flags).await?,
             false => {
                 check_kind(attr.ino, attr.kind)?;
                 self.open(creds, attr.ino, flags).await?
@@ -72,6 +61,24 @@ impl Vfs {
         };
         let entry = self.entry(dir, &name, attr);
         Ok((if reply.created { entry } else { entry.uncached() }, opened))
+    }
+
+    /// Opens a file that the server has just created.
+    pub(super) async fn open_new(
+        &self,
+        creds: &Credentials,
+        attr: &Attr,
+        grant: Option<v1::Grant>,
+        flags: OpenFlags,
+    ) -> Result<Opened> {
+        if self.client.config.strict {
+            return self.open_strict(creds, attr.ino, OpenFlags { truncate: false, ..flags }).await;
+        }
+        let opened =
+            self.content.opener.open_created(creds, attr, grant.as_ref().map(held), flags).await?;
+        let bytes_max = grant.and_then(|grant| grant.file_bytes_max);
+        self.content.services.files.handles.get(opened.fh)?.file.lock().bytes_max = bytes_max;
+        Ok(opened)
     }
 
     /// Like [`create`](Vfs::create) without a request, for a file opened for writing in a delegated

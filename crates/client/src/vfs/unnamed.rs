@@ -2,7 +2,6 @@
 
 use super::{Entry, OpenFlags, Opened, Vfs};
 use crate::client::Client;
-use crate::content::held;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{MODE_MASK, NewMode};
 use dfs_core::{Code, FsError, Ino, Result};
@@ -44,11 +43,7 @@ impl Vfs {
             reply => reply?,
         };
         let attr = convert::need_attr(reply.attr)?;
-        let grant = reply.grant.as_ref().map(held);
-        let opened = match strict {
-            true => self.open_strict(creds, attr.ino, OpenFlags { truncate: false, ..flags }).await,
-            false => self.content.opener.open_created(creds, &attr, grant, flags).await,
-        };
+        let opened = self.open_new(creds, &attr, reply.grant, flags).await;
         let opened = opened.inspect_err(|_| self.client.orphan_done(attr.ino))?;
         self.content.services.files.set_linkable(attr.ino, !flags.exclusive);
         Ok((self.client.entry(attr), opened))

@@ -136,17 +136,8 @@ impl Accounts {
         rule: Enforcement,
     ) -> Result<()> {
         for AttrChange { old, new } in diff.inodes.values() {
-            match (old, new) {
-                (None, Some(new)) if new.kind == Kind::Directory => {
-                    self.committed.put(Account::Directory(new.ino), Usage::default());
-                }
-                // An unlinked file is not charged, but it may not outgrow what its quotas have left.
-                (Some(old), Some(new))
-                    if new.nlink == 0 && new.blocks > old.blocks && rule != Enforcement::Exempt =>
-                {
-                    catalog.check_growth(trees.after, new, Usage::of(new).bytes)?;
-                }
-                _ => {}
+            if let (None, Some(new @ Attr { kind: Kind::Directory, .. })) = (old, new) {
+                self.committed.put(Account::Directory(new.ino), Usage::default());
             }
         }
         let (deltas, exempt) = (self.deltas(trees, diff)?.0.into_iter(), new_homes(trees, diff)?.0);

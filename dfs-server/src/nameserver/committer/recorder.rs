@@ -4,10 +4,11 @@
 use super::accounts::{Accounts, Trees};
 use super::capture::{self, Capture, Sources};
 use super::counts::ReplacedStripes;
-use super::diff::{Diff, linked};
+use super::diff::{AttrChange, Diff, linked};
 use super::homes::Homes;
 use super::{Edit, Setup};
 use crate::nameserver::catalog::Catalog;
+use crate::nameserver::catalog::unlinked::Charge;
 use crate::nameserver::resolve::lineage;
 use crate::storage::metadata::records::{self, Era, Removal, Stored, Table, Totals};
 use crate::storage::metadata::{Batch, MetaStore, Overlay, Read};
@@ -30,13 +31,24 @@ pub(super) struct Recorder {
     now: i64,
     /// The era that begins with it, and its first ID.
     era: Option<(u64, Era)>,
+    /// The charges of files without a name that it has replaced.
+    replaced: Vec<(Ino, Option<Charge>)>,
 }
 
 impl Recorder {
     pub fn new() -> Recorder {
-        let (capture, totals) = Default::default();
+        let (capture, totals, replaced) = Default::default();
         let (accounts, homes) = (Accounts::new(), Homes::new());
-        Recorder { accounts, homes, capture, totals, first_new: Ino(0), now: 0, era: None }
+        Recorder {
+            accounts,
+            homes,
+            capture,
+            totals,
+            first_new: Ino(0),
+            now: 0,
+            era: None,
+            replaced,
+        }
     }
 
     /// Begins a batch.
@@ -62,6 +74,7 @@ impl Recorder {
         let trees =
             Trees { store: &*store, before, after: &Overlay { store: before, batch: rows } };
         self.accounts.count(trees, &diff, &setup.catalog, rule)?;
+        self.charge_unlinked(trees.after, &diff, &setup.catalog, rule)?;
         let is_capturing = setup.catalog.tables().is_capturing();
         for entry in diff.removed.iter().filter(|entry| !diff.added.contains_key(&entry.ino)) {
             let account = Account::Directory(entry.ino);
@@ -77,6 +90,22 @@ impl Recorder {
                 self.totals.trash = self.totals.trash.wrapping_add(removal.cost());
                 rows.records.extend(removal.index_keys(id).map(|key| (key, Some(Vec::new()))));
                 rows.records.insert(Table::Removal.key(&[id]), Some(removal.to_bytes()));
+            }
+        }
+        Ok(())
+    }
+
+    fn charge_unlinked(
+        &mut self,
+        view: &dyn Read,
+        diff: &Diff,
+        catalog: &Catalog,
+        rule: Enforcement,
+    ) -> Result<()> {
+        for AttrChange { old, new } in diff.inodes.values() {
+            if let Some(old) = old.as_ref().filter(|old| old.nlink == 0 || linked(new).is_none()) {
+                let charge = catalog.unlinked_charge(view, (old, new.as_ref()), rule)?;
+                self.replaced.push((old.ino, catalog.unlinked().replace(old.ino, charge)));
             }
         }
         Ok(())
@@ -161,6 +190,9 @@ impl Recorder {
     pub fn end(&mut self, setup: &Setup, committed: Option<&Batch>) {
         self.accounts.end(committed.is_some());
         self.capture.end(committed.is_some());
+        for (ino, charge) in self.replaced.drain(..).rev().filter(|_| committed.is_none()) {
+            setup.catalog.unlinked().replace(ino, charge);
+        }
         if let Some(batch) = committed {
             setup.catalog.apply(batch, capture::is_visible(batch).then_some(self.now));
         }

@@ -6,6 +6,7 @@ use super::reservation::{Reservation, Reservations};
 use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Guard;
+use crate::nameserver::state::closes::CloseWait;
 use crate::nameserver::state::{Expendable, Shortage, State};
 use crate::storage::objects::Admission;
 use bytes::Bytes;
@@ -71,8 +72,11 @@ impl UploadManager {
             && let Some(row) = self.state.store.inode(guard.ino)?
         {
             // The commit is exact. This only saves an upload that cannot fit.
-            let growth = bytes.saturating_sub(row.attr.blocks.saturating_mul(512));
-            self.state.catalog.check_growth(&*self.state.store, &row.attr, growth.cast_signed())?;
+            let growth = bytes.saturating_sub(row.attr.blocks.saturating_mul(512)).cast_signed();
+            let (state, mut closes) = (&*self.state, CloseWait::default());
+            while let Err(error) = state.catalog.check_growth(&*state.store, &row.attr, growth) {
+                Box::pin(closes.before_retry(state, error)).await?;
+            }
         }
         if self.state.objects.is_shared() {
             // The file stores admit the objects. This disk only has to take their commit.

@@ -17,6 +17,7 @@ use crate::nameserver::mutation::{Applied, GrantedPromises, Mutation, Signal};
 use crate::nameserver::op::{Op, Outcome, Verdict};
 use crate::nameserver::replies::{read_only, stopping};
 use crate::nameserver::resolve::objects_of;
+use crate::nameserver::state::closes::CloseWait;
 use crate::nameserver::state::recall_pause::RecallPause;
 use crate::nameserver::state::replay::Arrival;
 use crate::nameserver::state::{NOBODY, State};
@@ -161,9 +162,12 @@ impl Mutator {
     }
 
     async fn execute(self: &Arc<Self>, caller: &Caller, mutation: &Mutation) -> Result<Applied> {
-        for _ in 0..REPLANS {
-            if let Some(answer) = self.attempt(caller, mutation).await? {
-                return Ok(answer);
+        let (mut plans, mut closes) = (0, CloseWait::default());
+        while plans < REPLANS {
+            match self.attempt(caller, mutation).await {
+                Ok(Some(answer)) => return Ok(answer),
+                Ok(None) => plans += 1,
+                Err(error) => closes.before_retry(&self.state, error).await?,
             }
         }
         let text = format!("{} kept conflicting with other changes", mutation.op.verb());

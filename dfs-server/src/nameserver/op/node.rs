@@ -88,7 +88,8 @@ impl NewNode<'_> {
             None => new_inode::plain_child(ino, self.kind, self.mode, &parent, cx.who, at),
         };
         if !named {
-            attr.nlink = 0;
+            // The quotas of the directory apply to it.
+            (attr.nlink, attr.parent) = (0, dir);
         }
         attr.rdev = self.rdev;
         attr.size = self.link_target.len() as u64;
