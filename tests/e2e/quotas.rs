@@ -295,3 +295,37 @@ fn regression_removed_file_keeps_its_quota_after_its_directory_is_gone() {
         save() { dd if=random bs=3M conv=fsync >&3; }; refused 'quota exceeded' save"#,
     );
 }
+
+#[test]
+fn regression_buffered_or_mapped_data_beyond_a_quota_is_not_published() {
+    let script = r#"
+        dfs mkdir /q; echo good > good; dfs put good /q/
+        dfs quota set /q --size 1M
+        python3 -c "if True:
+            import errno, mmap, os
+            def refused(call, *args, code=errno.EDQUOT, **named):
+                try: call(*args, **named)
+                except OSError as error: assert error.errno == code, error
+                else: exit(f'{call} succeeded on {mount}')
+            data, fds = b'x' * (2 << 20), os.open('/proc/self/fd', os.O_RDONLY)
+            def filled(name, flag):
+                fd = os.open(f'{mount}/q/{name}', os.O_RDWR | flag); os.ftruncate(fd, len(data))
+                if mount == 'c': return fd, os.write(fd, data)
+                pages = mmap.mmap(fd, 0); pages[:] = data; return fd, pages
+            for mount in 'abc':
+                fd, pages = filled('', os.O_TMPFILE)
+                refused(os.link, str(fd), f'{mount}/q/linked', src_dir_fd=fds)
+                fd, pages = filled(mount, os.O_CREAT)
+                refused(os.rename, f'{mount}/q/{mount}', f'{mount}/q/good')
+                # The kernel reports a failed write of its pages as EIO.
+                refused(os.close, fd, code=errno.EIO if mount == 'b' else errno.EDQUOT)"
+        dfs cat /q/good | cmp good; dfs quota remove /q"#;
+    world::run(LIMIT, move |w| {
+        let server = w.server();
+        let modes = [("a", "close"), ("b", "strict"), ("c", "strict,write_back=on")];
+        let _mounts = modes.map(|(name, mode)| {
+            w.mount_builder(&server, name).option(format!("mode={mode}")).start()
+        });
+        sh(w, &server, script);
+    });
+}

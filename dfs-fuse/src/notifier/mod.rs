@@ -7,7 +7,7 @@
 //! | | kernel locks | held by | notification that needs it | thread | who may wait for it |
 //! |---|---|---|---|---|---|
 //! | 1 | directory, then inode | lookups and namespace changes; writes, truncation, `chmod` | entries, listings | `slow` | nobody: an acknowledgement takes the epoch, or a delay, instead |
-//! | 2 | pages | reads, and writes through the page cache | pages | one for each inode | `open`, record locks, direct writes |
+//! | 2 | pages | reads, and writes through the page cache | pages | one for each inode | `open`, `link`, `rename`, record locks, direct writes |
 //! | 3 | none | | attributes, epoch | `quick` | everybody |
 //!
 //! A path lookup takes the same locks as any program. It has its own thread, and no request waits

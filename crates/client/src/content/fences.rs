@@ -21,9 +21,12 @@ impl Content {
         }
     }
 
-    /// Commits a file that is about to replace another, so that no client sees it without its data.
-    /// Fails if refused data is in the recovery area, and the file was not rewritten here since.
+    /// Commits a file that is about to replace another or to get its first name, so that no client
+    /// sees it without its data. Fails if refused data is in the recovery area, and the file was not
+    /// rewritten here since.
     pub(crate) async fn save_replacement(&self, ino: Ino) -> Result<()> {
+        self.tokens.save_complete(ino).await?;
+        self.collect_mapped_pages(ino).await?;
         // A close has sent the data with a deferred create, which the rename follows.
         let is_deferred = self.services.client.pending.creates.has(ino);
         let file = self.services.files.find(ino);
@@ -36,8 +39,10 @@ impl Content {
 
     /// Whether [`save_replacement`](Self::save_replacement) has anything to do for any file.
     pub(crate) fn has_unsaved_data(&self) -> bool {
+        let may_be_dirty = |state: &State| state.has_work() || state.read_writers > 0;
         self.rescuer.has_conflicts()
-            || self.services.files.all().iter().any(|file| file.lock().has_work())
+            || self.tokens.has_files()
+            || self.services.files.all().iter().any(|file| may_be_dirty(&file.lock()))
     }
 
     /// Commits all unsaved work. Tries every file, and returns the first error.

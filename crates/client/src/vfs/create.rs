@@ -119,7 +119,7 @@ impl Vfs {
         self.content.services.files.forget_quotas(Some(ino));
         if request.unnamed {
             // Programs use O_TMPFILE so that the name appears only with the complete content.
-            self.content.save(ino).await?;
+            Box::pin(self.content.save_replacement(ino)).await?;
             let entry = self.make(creds, dir, name, vec![Key::Attr(ino)], request).await?;
             self.content.services.files.set_linkable(ino, false);
             return Ok(entry.uncached());

@@ -8,6 +8,7 @@ use crate::metadata::Xattrs;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::history::view::is_old;
+use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -147,7 +148,9 @@ impl Vfs {
             self.release(opened.fh)?;
             return Err(error);
         }
-        Ok(Opened { flush: opened.flush || options.write_back && flags.write, ..opened })
+        // Only with a flush does `close` write mapped pages back and report their errors.
+        let may_be_dirty = flags.write && (options.write_back || flags.read);
+        Ok(Opened { flush: opened.flush || may_be_dirty, ..opened })
     }
 
     /// Restores a handle that an earlier daemon has opened in strict mode.
@@ -228,7 +231,13 @@ impl Vfs {
             };
             is_written.then_some(data.len()).ok_or_else(|| handle.past_the_end(off))
         };
-        Some(Box::pin(written).await)
+        let (written, tokens) = (Box::pin(written).await, &self.content.tokens);
+        match (&written, write.at.map(|at| Range::of_len(at, data.len() as u64))) {
+            (Ok(_), Some(range)) => tokens.replaced(handle.ino, range),
+            (Err(error), Some(range)) if mapped => tokens.pages_refused(&handle.file, range, error),
+            _ => {}
+        }
+        Some(written)
     }
 
     /// Commits the buffered writes of a file whose descriptor is closed, if it can write.
@@ -264,7 +273,9 @@ impl Vfs {
         size: u64,
     ) -> Result<Attr> {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        self.set_at_server(creds, ino, Some(fh), &set).await
+        let attr = self.set_at_server(creds, ino, Some(fh), &set).await?;
+        self.content.tokens.replaced(ino, Range::new(size, u64::MAX));
+        Ok(attr)
     }
 
     /// The size of a file in strict mode, including this client's buffered writes.

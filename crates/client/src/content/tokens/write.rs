@@ -5,6 +5,7 @@ use super::acquire::{Access, Permit};
 use super::file::{TokenFile, Unsaved};
 use super::read::CACHED_MAX;
 use crate::content::task::joined;
+use crate::interrupt;
 use crate::pending::queue::fences::within_request;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
@@ -13,6 +14,7 @@ use dfs_core::limits::{COMMIT_EVERY, FILE_SIZE_MAX, WRITE_BACK_MAX, WRITE_BACK_T
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result, token};
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// Attempts at a write whose tokens keep being revoked.
 const ATTEMPTS: u32 = 8;
@@ -164,6 +166,48 @@ impl Tokens {
             Some(file) => self.flush(&file).await,
             None => Ok(()),
         }
+    }
+
+    /// Whether any file is open in strict mode or has buffered writes.
+    pub(crate) fn has_files(&self) -> bool {
+        !self.files.lock().is_empty()
+    }
+
+    /// Commits mapped pages and buffered writes. Also fails if any were lost while the file
+    /// was open.
+    pub(crate) async fn save_complete(self: &Arc<Self>, ino: Ino) -> Result<()> {
+        let Some(file) = self.find(ino) else { return Ok(()) };
+        if file.state().has_pages {
+            // The kernel writes dirty pages back before it drops them.
+            let (done, dropped) = oneshot::channel();
+            self.client.kernel.forget_pages(ino, Range::ALL, Box::new(|| _ = done.send(())));
+            let _ = interrupt::wait(dropped).await?;
+        }
+        self.flush(&file).await?;
+        let state = file.state();
+        match &state.refused {
+            (ranges, Some(error)) if !ranges.is_empty() => Err(error.clone()),
+            _ if state.losses > 0 => Err(lost(ino)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records a failed write of mapped pages. The kernel does not repeat it.
+    pub(crate) fn pages_refused(&self, file: &TokenFile, range: Range, error: &FsError) {
+        let is_first = {
+            let refused = &mut file.state().refused;
+            refused.0.insert(range);
+            refused.1.replace(error.clone()).is_none()
+        };
+        if is_first {
+            let path = self.client.metadata.named(file.ino);
+            tracing::error!(path, %error, "cannot commit the stores through a mapping");
+        }
+    }
+
+    /// Records that a range was written again or truncated.
+    pub(crate) fn replaced(&self, ino: Ino, range: Range) {
+        self.find(ino).inspect(|file| file.state().refused.0.remove(range));
     }
 
     /// Flushes all files, and returns the first error. A loss is an error here.
