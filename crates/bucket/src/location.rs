@@ -43,7 +43,8 @@ impl FromStr for Location {
         };
         if !parts.clone().all(is_plain) {
             return Err("the name and each part of the prefix in s3://NAME/PREFIX consist of \
-                        letters, digits and -_.=; the server is set by AWS_ENDPOINT_URL"
+                        letters, digits and -_.=, without . or .. between slashes; the server is \
+                        set by AWS_ENDPOINT_URL"
                 .into());
         }
         let bucket = parts.next().unwrap_or_default().to_owned();

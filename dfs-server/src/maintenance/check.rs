@@ -171,7 +171,7 @@ fn uses_in(ino: Ino, extents: &Stripe) -> impl Iterator<Item = ObjectUse> {
 pub fn add_paths(store: &dyn MetaStore, found: &mut [Found]) -> Result<()> {
     for found in found.iter_mut() {
         if let Some(Numbered::Snapshots(ino)) = found.ino.map(numbered) {
-            (found.ino, found.damage) = (Some(ino), None);
+            found.ino = Some(ino);
             found.what.insert_str(0, "in a snapshot: ");
         } else if found.is_in_history() {
             found.what.insert_str(0, "in the trash or an earlier version: ");
