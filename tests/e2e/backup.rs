@@ -1,9 +1,11 @@
 //! Backup and restore while clients are mounted.
 
+use crate::history::sh;
+use dfs_tests::relay::Relay;
 use dfs_tests::server::Server;
 use dfs_tests::{programs, shell, wait, world};
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -69,5 +71,60 @@ fn backup_path_restores_special_files() {
         dfs(&server, "backup", &[&backup]);
         dfs(&server, "restore", &[&backup, &copy, Path::new("--path=/dir")]);
         assert_eq!(std::fs::metadata(copy.join("fifo")).unwrap().mode(), 0o010_640);
+    });
+}
+
+/// Replaces the contents of the files but not the files, as the rollback of a disk does.
+const ROLL_BACK: &str = "find data -type f ! -name meta.db -delete; cp -r copy/. data";
+
+/// A mount has a file open that `go_back` loses. Another client then creates files, before the
+/// mount reconnects if that `is_late`. Returns the error of a write to the open file.
+fn write_to_lost_file(w: &world::World, go_back: &str, is_late: bool) -> Option<i32> {
+    let server = w.server_builder().short_session().start();
+    sh(w, &server, "echo private > new; dfs put new /seed");
+    server.stop();
+    sh(w, &server, "cp -a data copy");
+    server.start();
+    let relay = Relay::to(server.address());
+    let builder = w.mount_builder(&server, "a").option("mode=strict");
+    let a = builder.source(relay.address().to_string()).start();
+    let lost = File::create(a.at("lost")).unwrap();
+    relay.cut();
+    server.stop();
+    sh(w, &server, go_back);
+    server.start();
+    if !is_late {
+        relay.silence();
+        sh(w, &server, "eventually chmod 600 a/seed");
+    }
+    sh(w, &server, "for n in 1 2 3; do dfs put new /$n; done");
+    if is_late {
+        relay.silence();
+    }
+    let error = lost.write_all_at(b"junk", 0).unwrap_err();
+    drop(lost);
+    sh(w, &server, "for n in 1 2 3; do dfs cat /$n | cmp new; eventually cmp new a/$n; done");
+    error.raw_os_error()
+}
+
+#[test]
+fn regression_restored_server_does_not_reuse_the_number_of_an_open_file() {
+    world::run(LIMIT, |w| {
+        let restore = "find data -mindepth 1 -delete; dfs restore copy data";
+        assert_eq!(write_to_lost_file(w, restore, true), Some(nix::libc::ESTALE));
+    });
+}
+
+#[test]
+fn regression_mount_tells_a_rolled_back_server_its_inode_numbers() {
+    world::run(LIMIT, |w| {
+        assert_eq!(write_to_lost_file(w, ROLL_BACK, false), Some(nix::libc::ESTALE))
+    });
+}
+
+#[test]
+fn regression_mount_is_refused_while_it_has_a_reused_number_open() {
+    world::run(LIMIT, |w| {
+        assert_eq!(write_to_lost_file(w, ROLL_BACK, true), Some(nix::libc::EPERM))
     });
 }

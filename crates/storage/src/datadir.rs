@@ -136,9 +136,17 @@ impl DataDir {
 
     /// A number that survives a restart and a rename, but differs in a copy of the directory.
     pub fn fingerprint(&self) -> Result<u64> {
-        let found =
-            fs::metadata(&self.path).map_err(|e| startup_error(&self.path, "stat it", &e))?;
-        // Not every file system records when a directory was created.
+        DataDir::fingerprint_of(&self.path)
+    }
+
+    /// The same for the metadata, which can be replaced within the directory.
+    pub fn metadata_fingerprint(&self) -> Result<u64> {
+        DataDir::fingerprint_of(&self.meta_db())
+    }
+
+    fn fingerprint_of(path: &Path) -> Result<u64> {
+        let found = fs::metadata(path).map_err(|e| startup_error(path, "stat it", &e))?;
+        // Not every file system records when a file was created.
         let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok((found.ino() ^ created.unwrap_or_default().as_nanos() as u64) | 1 << 62)
     }

@@ -179,6 +179,7 @@ async fn start(
     let server = extend_start(opened).await??;
     tasks.spawn("timers", server.clone().run_timers());
     admission.apply(&server).await?;
+    Admission::check_home(options, data, &server).await?;
     record_authentication(&server, data).await?;
     let mirror = match &bucket {
         Some(bucket) => Some(Box::pin(bucket.attach(options, &server, data)).await?),

@@ -56,7 +56,7 @@ impl Client {
             ..Default::default()
         };
         let v1::EstablishRep { sid, epoch, .. } = server.sessions.establish(hello).await.unwrap();
-        let attach = v1::Attach { sid, epoch, features, takeover: None };
+        let attach = v1::Attach { sid, epoch, features, ..Default::default() };
         let (_, pushes) = server.sessions.attach(&attach, false, StoresFor::All).unwrap();
         let caller =
             Caller { who, ..server.caller(&v1::Caller { sid, epoch, ..Default::default() }) };

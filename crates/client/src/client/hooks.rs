@@ -30,6 +30,10 @@ pub struct ReclaimState {
 pub trait ContentHooks: Send + Sync {
     /// Whether a local handle of the file is open. Directories are not counted.
     fn is_open(&self, ino: Ino) -> bool;
+    /// The files that are open.
+    fn open_files(&self) -> Vec<Ino> {
+        Vec::new()
+    }
     /// The data of `ino` is about to change from `old_ver`, except below `unchanged_below`. Returns
     /// the old version if it is still read here and must be pinned.
     fn data_changed(&self, ino: Ino, old_ver: u64, unchanged_below: Option<u64>) -> Option<u64>;

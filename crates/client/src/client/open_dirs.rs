@@ -34,6 +34,10 @@ impl OpenDirs {
         self.dirs.lock().expect("a panic under this lock is a bug already reported")
     }
 
+    pub(crate) fn all(&self) -> Vec<Ino> {
+        self.lock().keys().copied().collect()
+    }
+
     /// Counts a new handle of a directory.
     pub(crate) fn opened(&self, ino: Ino, metadata: &Metadata) {
         self.lock().entry(ino).or_default().handles += 1;

@@ -18,6 +18,11 @@ impl ContentHooks for Content {
         self.services.files.find(ino).is_some_and(|file| file.lock().open > 0)
     }
 
+    fn open_files(&self) -> Vec<Ino> {
+        let files = self.services.files.all().into_iter();
+        files.filter(|file| file.lock().open > 0).map(|file| file.ino).collect()
+    }
+
     fn data_changed(&self, ino: Ino, old_ver: u64, _unchanged_below: Option<u64>) -> Option<u64> {
         // Unchanged ranges are found by comparing extents, which also works across versions.
         let file = self.services.files.find(ino)?;

@@ -170,6 +170,11 @@ impl Events for Client {
         self.metadata.release_confirmed(attrs, dirs);
     }
 
+    fn open_inodes(&self) -> Vec<Ino> {
+        [self.hooks().map(|hooks| hooks.open_files()).unwrap_or_default(), self.open_dirs.all()]
+            .concat()
+    }
+
     fn takeover(&self) -> Option<v1::Takeover> {
         self.succession.kept()
     }

@@ -227,6 +227,7 @@ impl<'a> Stream<'a> {
             epoch: identity.epoch,
             features: establish::features(),
             takeover: self.session.events().and_then(|events| events.takeover()),
+            known: self.session.events().and_then(|it| self.session.known.report(it.open_inodes())),
         };
         let first = v1::FromClient { kind: Some(Say::Attach(attach)) };
         sender.try_send(first).expect("the channel is empty");
@@ -244,6 +245,7 @@ impl<'a> Stream<'a> {
                 return Err(FsError::new(Code::Unavailable, text));
             }
         };
+        self.session.known.admitted(attached.first_version);
         self.settle(attached).await?;
         self.attached = true;
         self.session.answered(None);

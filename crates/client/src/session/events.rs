@@ -38,6 +38,10 @@ pub trait Events: Send + Sync {
     fn takeover(&self) -> Option<v1::Takeover> {
         None
     }
+    /// The open files and directories.
+    fn open_inodes(&self) -> Vec<Ino> {
+        Vec::new()
+    }
     /// The server has accepted a control stream.
     fn attached(&self) {}
     /// The control thread's periodic tick, for housekeeping.

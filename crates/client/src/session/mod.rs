@@ -9,6 +9,7 @@ mod control;
 mod establish;
 mod events;
 mod features;
+mod known;
 mod mount_id;
 pub(crate) mod ops;
 pub mod outbox;
@@ -110,6 +111,7 @@ pub struct Session {
     /// Beats are counted from here.
     began: OnceLock<Instant>,
     pub(crate) table: Table,
+    pub(crate) known: known::Known,
 }
 
 impl Session {
@@ -168,6 +170,7 @@ impl Session {
             clock,
             metrics,
             table: Table::default(),
+            known: Default::default(),
         }
     }
 

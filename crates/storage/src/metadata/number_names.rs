@@ -4,6 +4,12 @@
 pub const INO_LIMIT: &str = "ino_limit";
 /// Content versions below this one may be in use.
 pub const VER_LIMIT: &str = "maxver";
+/// Identifies the place from which this metadata was last served.
+#[doc(hidden)]
+pub const HOME: &str = "home";
+/// The place of all name servers of a database.
+#[doc(hidden)]
+pub const DATABASE_HOME: u64 = 1;
 /// Set once the first persistent lock has been taken.
 pub const PERSISTENT_LOCKS_USED_KEY: &str = "standing";
 /// The last leader epoch whose reference counts were complete.

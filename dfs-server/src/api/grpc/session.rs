@@ -28,9 +28,17 @@ impl Services {
         }
     }
 
-    fn attach(&self, attach: &mut Attach) -> Result<(u64, mpsc::Receiver<Message>)> {
+    async fn attach(&self, attach: &mut Attach) -> Result<(u64, mpsc::Receiver<Message>)> {
         if !self.peer.has_session(&self.server, SessionId(attach.sid)) {
             fail!(SessionExpired, "session {} does not belong to {}", attach.sid, self.peer.name());
+        }
+        if let Some(known) = attach.known.take() {
+            // A skip must be recorded even if the client disconnects.
+            let server = self.server.clone();
+            let admitted =
+                tokio::spawn(async move { server.history.lost_numbers.admit(&known).await });
+            let Ok(admitted) = admitted.await else { fail!(Unavailable, "the server is stopping") };
+            admitted?;
         }
         self.peer.limit(&mut attach.features);
         let stores = match (&self.security, self.peer.at_stores()) {
@@ -91,7 +99,7 @@ impl Session for Services {
         self.metrics.rpc("control");
         let mut stream = req.into_inner();
         let mut attach = self.first(&mut stream).await?;
-        let queue = match self.attach(&mut attach) {
+        let queue = match self.attach(&mut attach).await {
             Ok((number, queue)) => {
                 tokio::spawn(self.clone().listen(attach, number, stream));
                 queue

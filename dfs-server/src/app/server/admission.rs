@@ -8,6 +8,7 @@ use crate::identity::{self, Abandon, IdentityRecords, RecordedIdentities};
 use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
 use crate::storage::metadata::MetaStore;
+use crate::storage::metadata::number_names::DATABASE_HOME;
 use crate::storage::objects::{ObjectStore, Objects};
 use dfs_core::Result;
 use std::sync::{Arc, OnceLock};
@@ -53,6 +54,19 @@ impl Admission {
     pub async fn apply(&self, server: &NameServer) -> Result<()> {
         let Some(reason) = self.suspend.get() else { return Ok(()) };
         server.history.suspend_deletion(reason).await
+    }
+
+    /// Skips inode numbers if the metadata is a copy. Must precede the first client.
+    pub(super) async fn check_home(
+        options: &Options,
+        data: &DataDir,
+        server: &NameServer,
+    ) -> Result<()> {
+        let home = match options.cluster.metadata {
+            Some(_) => DATABASE_HOME,
+            None => data.metadata_fingerprint()?,
+        };
+        Box::pin(server.history.lost_numbers.check_home(home)).await
     }
 
     /// Creates the collector, which publishes this start to the witnesses.

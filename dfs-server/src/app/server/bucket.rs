@@ -9,6 +9,7 @@ use crate::nameserver::NameServer;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::number_names::BUCKET_KEY;
+use crate::storage::metadata::number_names::DATABASE_HOME;
 use crate::storage::metadata::{MetaStore, PostgresStore, Read};
 use crate::storage::objects::{BucketObjects, ObjectStore};
 use dfs_bucket::{Bucket, Contents, KeyFile, Volume};
@@ -23,8 +24,6 @@ use tokio::time::sleep;
 const PAUSE: Duration = Duration::from_secs(2);
 /// The interval at which a standby asks the database whether the key was rotated.
 const KEY_POLL: Duration = Duration::from_secs(2);
-/// All name servers of a database share this in place of [`DataDir::fingerprint`].
-const DATABASE_HOME: u64 = 1;
 
 /// The bucket of a starting server, and its volume as it was last read.
 #[derive(Clone)]

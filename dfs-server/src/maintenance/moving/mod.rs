@@ -6,7 +6,7 @@
 use crate::auth::requirement;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
-use crate::storage::metadata::number_names::MOVED;
+use crate::storage::metadata::number_names::{DATABASE_HOME, HOME, MOVED};
 use crate::storage::metadata::{self, MetaStore, PostgresStore, Read, SqliteStore};
 use crate::storage::offline::{mark, mark_directory, open_unused};
 use dfs_core::data_dir::{LOCK, LOST_FOUND};
@@ -40,6 +40,10 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
         && (there.cookie_key, there.inodes) == (found.cookie_key, found.inodes)
         && (target.epoch()?, target.last_commit()?) == (source.epoch()?, seq);
     if there.inodes == 0 {
+        if source.number(HOME)? == Some(DATABASE_HOME) {
+            // This is a copy of a database, which may have had later changes.
+            mark(&source, source.epoch()?, seq, HOME, false)?;
+        }
         target.import(&source)?;
     } else if !is_copied {
         let text = format!(

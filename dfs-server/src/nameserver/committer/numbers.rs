@@ -91,6 +91,10 @@ impl Numbers {
     pub fn recorded(&mut self, batch: &Batch) {
         for counter in [&mut self.inos, &mut self.versions] {
             counter.safe = batch.numbers.get(counter.name).copied().unwrap_or(counter.safe);
+            // The batch has skipped numbers.
+            if counter.safe > counter.limit {
+                (counter.next, counter.limit) = (counter.safe, counter.safe);
+            }
         }
     }
 

@@ -10,6 +10,7 @@ use super::{Edit, Setup};
 use crate::nameserver::catalog::Catalog;
 use crate::nameserver::catalog::unlinked::Charge;
 use crate::nameserver::resolve::lineage;
+use crate::storage::metadata::number_names::INO_LIMIT;
 use crate::storage::metadata::records::{self, Era, Removal, Stored, Table, Totals};
 use crate::storage::metadata::{Batch, MetaStore, Overlay, Read};
 use dfs_core::quota::{Account, Enforcement, Usage};
@@ -137,12 +138,16 @@ impl Recorder {
         Ok(removals)
     }
 
-    /// Executes an edit that is alone in its batch. Returns the ID of the point that it adds.
+    /// Executes an edit that is alone in its batch. Returns the ID of the point that it adds, or
+    /// the first inode number that it skips.
     pub fn edit(&mut self, setup: &mut Setup, edit: &Edit, batch: &mut Batch) -> Result<u64> {
         match edit {
             Edit::Records(rows, totals) => {
                 batch.append(Batch::clone(rows));
                 self.totals = *totals;
+                if rows.numbers.contains_key(INO_LIMIT) {
+                    return Ok(self.first_new.0);
+                }
             }
             Edit::Point(snapshot) => {
                 return Ok(self.sources(setup).add_point(batch, snapshot.clone()).0);

@@ -1,6 +1,7 @@
 //! The entries of `.snapshots` directories: one view for each snapshot, and one for any time.
 
 use crate::nameserver::Caller;
+use crate::nameserver::catalog::Tables;
 use crate::nameserver::committer::Edit;
 use crate::nameserver::old_paths::{Location, is_hidden, snapshots_named};
 use crate::nameserver::resolve::{self, Context, Page};
@@ -172,4 +173,16 @@ async fn add_views(state: &State, mut views: Vec<View>) -> Result<()> {
         state.edit(Edit::Records(batch.into(), Default::default())).await?;
     }
     Ok(())
+}
+
+/// Leaves out view numbers. The views end that would have ended if those had been used.
+pub(super) fn skip_views(tables: &Tables, count: u64, batch: &mut Batch) {
+    if tables.settings.is_none() {
+        return;
+    }
+    let skipped = tables.view_count..tables.view_count + count;
+    batch.records.insert(Table::ViewCount.key(&[]), Some(skipped.end.to_bytes()));
+    let ended = skipped.filter_map(|count| Some(count.checked_sub(VIEWS_KEPT)? % VIEWS_MAX + 1));
+    let ended = ended.filter(|number| tables.views.contains_key(number));
+    batch.records.extend(ended.map(|number| (Table::View.key(&[number]), None)));
 }

@@ -3,6 +3,7 @@
 //! The state is in the metadata's table of numbers, so it rolls back together with the metadata.
 //! `dfs_core::identity` compares it with the positions that other components have recorded.
 
+use super::lost_numbers::LostNumbers;
 use crate::nameserver::state::State;
 pub(crate) use crate::storage::metadata::number_names::SUSPENDED;
 use crate::storage::metadata::{Batch, MetaStore, Read};
@@ -49,6 +50,7 @@ pub struct History {
     suspended: AtomicBool,
     /// Held while one of the numbers is committed, so that they change in order.
     writing: tokio::sync::Mutex<()>,
+    pub(crate) lost_numbers: LostNumbers,
 }
 
 impl History {
@@ -56,7 +58,8 @@ impl History {
     pub(in crate::nameserver) fn new(state: Arc<State>, first: Position) -> Result<History> {
         let suspended = state.store.number(SUSPENDED)?.is_some_and(|flag| flag != 0).into();
         let Position { start, seq } = first;
-        Ok(History { state, start, seq: seq.into(), suspended, writing: Default::default() })
+        let (lost_numbers, writing) = (LostNumbers::new(state.clone()), Default::default());
+        Ok(History { state, start, seq: seq.into(), suspended, writing, lost_numbers })
     }
 
     /// The file system at its last durable checkpoint.
@@ -97,13 +100,15 @@ impl History {
 
     /// Suspends deletion, also for later name servers.
     pub async fn suspend_deletion(&self, reason: &str) -> Result<()> {
-        let _writing = self.writing.lock().await;
+        let writing = self.writing.lock().await;
         self.suspended.store(true, Ordering::Release);
         tracing::error!(
             "{reason}; nothing is deleted until the newer metadata is put back or \
              `dfs gc --accept-history` is run"
         );
-        self.state.commit_numbers([(SUSPENDED.into(), 1)]).await
+        self.state.commit_numbers([(SUSPENDED.into(), 1)]).await?;
+        drop(writing);
+        Box::pin(self.lost_numbers.skip()).await
     }
 
     /// Makes the file system read-only until the server restarts.

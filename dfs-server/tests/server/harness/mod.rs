@@ -205,7 +205,8 @@ impl Client {
     pub async fn try_attach(&mut self) -> (Control, Attached) {
         let (tx, rx) = mpsc::channel(16);
         let features = self.rep.features.clone();
-        let attach = Attach { sid: self.rep.sid, epoch: self.rep.epoch, features, takeover: None };
+        let attach =
+            Attach { sid: self.rep.sid, epoch: self.rep.epoch, features, ..Default::default() };
         tx.send(FromClient { kind: Some(from_client::Kind::Attach(attach)) }).await.unwrap();
         let stream = self.session.control(ReceiverStream::new(rx)).await.unwrap().into_inner();
         let mut control = Control { tx, stream };

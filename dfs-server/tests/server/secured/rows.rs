@@ -182,7 +182,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Session.Establish" => (bytes(harness::hello(([8; 16], [8; 16]))), no),
         "Session.Control" => {
             let (sid, epoch) = (scene.session.rep.sid, scene.session.rep.epoch);
-            let attach = Attach { sid, epoch, features: Vec::new(), takeover: None };
+            let attach = Attach { sid, epoch, features: Vec::new(), ..Default::default() };
             (bytes(FromClient { kind: Some(from_client::Kind::Attach(attach)) }), all)
         }
         "Session.Reclaim" => ask!(all, ReclaimReq { caller: foreign }),

@@ -1,0 +1,105 @@
+//! Keeps an earlier copy of the metadata from reusing inode numbers (PROTOCOL 6.8). A mount may
+//! still have a file open under such a number, and would then reach an unrelated file.
+
+use super::browse;
+use crate::nameserver::committer::Edit;
+use crate::nameserver::state::State;
+use crate::storage::metadata::Batch;
+use crate::storage::metadata::number_names::{HOME, INO_LIMIT};
+use dfs_core::{Ino, Result};
+use dfs_proto::v1::KnownInodes;
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// The fewest numbers that are skipped. Several skips still leave 32-bit numbers.
+const GAP: u64 = 1 << 28;
+/// Up to another [`GAP`] is added, one number for each of these nanoseconds on the clock, so that
+/// two restores of one backup continue at different numbers.
+const NANOS_PER_NUMBER: i128 = 64_000;
+/// One view number is skipped for this many inode numbers.
+const INOS_PER_VIEW: u64 = 1 << 14;
+/// A mount's numbers count up to this far above the first of this start, which bounds its effect.
+const REPORTED_MAX: u64 = 4 * GAP;
+/// Nothing is skipped above this, because history needs numbers of at most 40 bits.
+const LIMIT_MAX: u64 = 1 << 39;
+
+/// The numbers that this start has allocated.
+struct Runs {
+    /// Those before each skip.
+    earlier: Vec<Range<u64>>,
+    /// The first since the last skip.
+    first: u64,
+}
+
+/// Skips the numbers that a lost part of the history may have used.
+pub(crate) struct LostNumbers {
+    state: Arc<State>,
+    runs: Mutex<Runs>,
+}
+
+impl LostNumbers {
+    pub(super) fn new(state: Arc<State>) -> LostNumbers {
+        let runs = Mutex::new(Runs { earlier: Vec::new(), first: state.first_ino.0 });
+        LostNumbers { state, runs }
+    }
+
+    /// Skips if the metadata was last served from another place than `home`, and records that.
+    pub async fn check_home(&self, home: u64) -> Result<()> {
+        match self.state.store.number(HOME)? {
+            Some(recorded) if recorded == home => return Ok(()),
+            None if self.state.first_ino.0 == Ino::ROOT.0 + 1 => {}
+            _ => self.skip().await?,
+        }
+        self.state.commit_numbers([(HOME.into(), home)]).await
+    }
+
+    /// Skips, unless this start has done so.
+    pub(super) async fn skip(&self) -> Result<()> {
+        let mut runs = self.runs.lock().await;
+        if runs.earlier.is_empty() { self.skip_above(&mut runs, 0).await } else { Ok(()) }
+    }
+
+    /// Skips the numbers that a mount knows from an earlier start but the metadata lacks. Fails
+    /// with `NotPermitted` if it has one open that was allocated again.
+    pub async fn admit(&self, known: &KnownInodes) -> Result<()> {
+        let first = self.state.first_ino.0;
+        if known.first_version == self.state.first_version || known.highest < first {
+            return Ok(());
+        }
+        let mut runs = self.runs.lock().await;
+        if (runs.first..first + REPORTED_MAX).contains(&known.highest) {
+            self.skip_above(&mut runs, known.highest).await?;
+        }
+        let current = runs.first..self.limit()?;
+        let is_reused =
+            |ino: &&u64| runs.earlier.iter().chain([&current]).any(|run| run.contains(ino));
+        if let Some(ino) = known.open.iter().find(is_reused) {
+            fail!(
+                NotPermitted,
+                "the server has lost the open inode {ino} and has reused its number: close the \
+                 files on this mount, or mount again"
+            );
+        }
+        Ok(())
+    }
+
+    fn limit(&self) -> Result<u64> {
+        Ok(self.state.store.number(INO_LIMIT)?.unwrap_or(self.state.first_ino.0))
+    }
+
+    async fn skip_above(&self, runs: &mut Runs, floor: u64) -> Result<()> {
+        let gap = GAP + (self.state.clock.wall().as_nanos() / NANOS_PER_NUMBER) as u64 % GAP;
+        let first = self.limit()?.max(floor) + gap;
+        if first > LIMIT_MAX {
+            return Ok(());
+        }
+        let _editing = self.state.catalog.editing.lock().await;
+        let mut batch = Batch { numbers: [(INO_LIMIT.into(), first)].into(), ..Batch::default() };
+        browse::skip_views(&self.state.catalog.tables(), gap / INOS_PER_VIEW, &mut batch);
+        let end = self.state.edit(Edit::Records(batch.into(), Default::default())).await?;
+        runs.earlier.push(std::mem::replace(&mut runs.first, first)..end);
+        tracing::info!(first, "the metadata may be an earlier copy, so inode numbers were skipped");
+        Ok(())
+    }
+}
