@@ -329,3 +329,25 @@ fn regression_buffered_or_mapped_data_beyond_a_quota_is_not_published() {
         sh(w, &server, script);
     });
 }
+
+#[test]
+fn regression_refused_stores_to_a_closed_file_in_strict_mode_reach_the_recovery_area() {
+    let script = r#"
+        dfs mkdir /q; echo good > a/q/good; dfs quota set /q --size 1M
+        head -c 3M /dev/urandom > random; truncate -s 3M a/q/new
+        python3 -c "if True:
+            import mmap, os
+            data = open('random', 'rb').read()
+            pages = mmap.mmap(os.open('a/q/new', os.O_RDWR), 0); os.closerange(3, 99)
+            pages[:] = data; os._exit(0)"
+        refused 'quota exceeded' mv a/q/new a/q/good
+        dfs quota remove /q; refused 'quota exceeded' mv a/q/new a/q/good
+        entry="--cache cache-a $(basename cache-a/recovered/*.txt .txt)"
+        dfs recovered apply --force $entry; dfs recovered drop $entry
+        mv a/q/new a/q/good; dfs cat /q/good | cmp random"#;
+    world::run(LIMIT, move |w| {
+        let server = w.server();
+        let _a = w.mount_builder(&server, "a").option("mode=strict").start();
+        sh(w, &server, script);
+    });
+}

@@ -8,12 +8,12 @@
 use crate::cache::{
     PreservedWork, Unusable, WorkingFile, allocated, io_error, make_dir, remove_file, replace,
 };
-use dfs_core::range::Range;
+use dfs_core::range::{Range, RangeSet};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use parking_lot::Mutex;
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,9 +122,7 @@ impl RecoveryArea {
             self.remove(&entry.name)?;
             return Err(e);
         }
-        self.added.lock().push(entry.name.clone());
-        tracing::warn!(ino = %entry.ino, path = %entry.meta.path.escape_ascii(),
-            entry = entry.name, reason = entry.meta.reason, "unsaved work moved to the recovery area");
+        self.announce(&entry);
         Ok(entry)
     }
 
@@ -144,9 +142,7 @@ impl RecoveryArea {
 
     fn adopt(&self, ino: Ino, from: &Path, meta: Meta) -> Result<()> {
         let size = from.metadata().map_err(|e| io_error("inspect", from, &e))?.len();
-        let mut names = (0..NAME_TRIES).map(|n| format!("{:x}-{}-{n}", ino.0, meta.time.seconds));
-        let name = names.find(|name| !self.data_path(name).exists());
-        let name = name.ok_or_else(|| FsError::new(Code::Exists, "too many recovered files"))?;
+        let name = self.new_name(ino, meta.time)?;
         let data = self.data_path(&name);
         std::fs::hard_link(from, &data).map_err(|e| io_error("link to", &data, &e))?;
         let all = Vec::from_iter((size > 0).then(|| Range::new(0, size)));
@@ -155,6 +151,40 @@ impl RecoveryArea {
         tracing::error!(%ino, entry = entry.name, reason = entry.meta.reason,
             "unsaved work moved to the recovery area");
         remove_file(from)
+    }
+
+    fn new_name(&self, ino: Ino, time: Timestamp) -> Result<String> {
+        let mut names = (0..NAME_TRIES).map(|n| format!("{:x}-{}-{n}", ino.0, time.seconds));
+        let name = names.find(|name| !self.data_path(name).exists());
+        name.ok_or_else(|| FsError::new(Code::Exists, "too many recovered files"))
+    }
+
+    /// Adds bytes that are not in the cache to an entry, which is new if it has no name. Returns
+    /// the name. They have no other place, so the limit of the area does not apply.
+    pub(crate) fn save_range(&self, mut entry: Entry, offset: u64, bytes: &[u8]) -> Result<String> {
+        let (is_new, range) = (entry.name.is_empty(), Range::of_len(offset, bytes.len() as u64));
+        if is_new {
+            entry.name = self.new_name(entry.ino, entry.meta.time)?;
+        }
+        let (path, mut ranges) = (self.data_path(&entry.name), RangeSet::new());
+        entry.dirty.iter().chain([&range]).for_each(|range| ranges.insert(*range));
+        (entry.dirty, entry.local) = (ranges.iter().collect(), ranges.iter().collect());
+        entry.size = entry.size.max(range.end);
+        let write =
+            |file: File| file.set_len(entry.size).and_then(|()| file.write_all_at(bytes, offset));
+        let file = File::options().write(true).create_new(is_new).mode(0o600).open(&path);
+        file.and_then(write).map_err(|e| io_error("write", &path, &e))?;
+        replace(&self.manifest_path(&entry.name), entry.manifest().as_bytes())?;
+        if is_new {
+            self.announce(&entry);
+        }
+        Ok(entry.name)
+    }
+
+    fn announce(&self, entry: &Entry) {
+        self.count_as_added(&entry.name);
+        tracing::warn!(ino = %entry.ino, path = %entry.meta.path.escape_ascii(),
+            entry = entry.name, reason = entry.meta.reason, "unsaved work moved to the recovery area");
     }
 
     /// Counts an entry as saved since the area was opened.

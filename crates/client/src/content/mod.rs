@@ -113,7 +113,7 @@ impl Content {
             let sender = CommitSender::new(&services, &recovered);
             let uploader = Uploader::new(&services, &sender);
             let committer = Committer::new(&services, &orphans, &sender, &uploader);
-            let rescuer = Rescuer::new(&services, &sender, &committer, recovered);
+            let rescuer = Rescuer::new(&services, &sender, &committer, Arc::clone(&recovered));
             let space = CacheSpace::new(&services, &committer);
             let fetcher = Fetcher::new(&services, &space);
             let revalidator = Revalidator::new(&services, &fetcher);
@@ -124,7 +124,7 @@ impl Content {
             let opener =
                 Opener::new(&services, &sender, &committer, &revalidator, &prefetcher, &writer);
             Content {
-                tokens: Tokens::new(&services),
+                tokens: Tokens::new(&services, recovered),
                 services,
                 orphans,
                 sender,

@@ -4,6 +4,7 @@ use super::{Entry, Vfs};
 use crate::metadata::{AttrChange, Xattrs};
 use dfs_core::access::{self, Acl, Credentials};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr};
+use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::atomic::Ordering::SeqCst;
@@ -72,6 +73,7 @@ impl Vfs {
                 Some(fh) => self.truncate_strict(creds, ino, fh, size).await?,
                 None => self.content.writer.set_size(creds, ino, fh, size).await?,
             };
+            self.content.tokens.refused.replaced(ino, Range::new(size, u64::MAX));
             set.size = None;
             if set.is_empty() {
                 return Ok(self.client.entry(attr));

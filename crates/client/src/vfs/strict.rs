@@ -231,10 +231,17 @@ impl Vfs {
             };
             is_written.then_some(data.len()).ok_or_else(|| handle.past_the_end(off))
         };
-        let (written, tokens) = (Box::pin(written).await, &self.content.tokens);
-        match (&written, write.at.map(|at| Range::of_len(at, data.len() as u64))) {
-            (Ok(_), Some(range)) => tokens.replaced(handle.ino, range),
-            (Err(error), Some(range)) if mapped => tokens.pages_refused(&handle.file, range, error),
+        let (written, refused) = (Box::pin(written).await, &self.content.tokens.refused);
+        match &written {
+            Ok(len) if write.at.is_some() => {
+                refused.replaced(handle.ino, Range::of_len(off, *len as u64))
+            }
+            Err(error) if mapped => {
+                let cached = self.content.services.files.find(handle.ino);
+                let size = cached.map_or(0, |file| file.view().working.size());
+                Box::pin(refused.add_pages((handle.ino, creds.uid, size), (off, data), error))
+                    .await;
+            }
             _ => {}
         }
         Some(written)
@@ -274,7 +281,7 @@ impl Vfs {
     ) -> Result<Attr> {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let attr = self.set_at_server(creds, ino, Some(fh), &set).await?;
-        self.content.tokens.replaced(ino, Range::new(size, u64::MAX));
+        self.content.tokens.refused.replaced(ino, Range::new(size, u64::MAX));
         Ok(attr)
     }
 

@@ -68,8 +68,6 @@ pub(super) struct State {
     pub(super) has_timer: bool,
     /// How often unsaved data was lost.
     pub(super) losses: u64,
-    /// The mapped pages whose write has failed and was not repeated, and the last such error.
-    pub(super) refused: (RangeSet, Option<FsError>),
 }
 
 /// The origin of the unsaved data.

@@ -13,6 +13,7 @@ mod file;
 mod range_lock;
 mod read;
 mod recall;
+mod refused;
 mod write;
 
 pub(crate) use file::TokenFile;
@@ -20,6 +21,7 @@ pub(crate) use write::{Write, lost};
 
 use super::services::Services;
 use crate::client::Client;
+use crate::recovered::RecoveryArea;
 use commit::TokenCommitter;
 use dfs_core::attr::Attr;
 use dfs_core::limits::TOKEN_CACHE_MAX;
@@ -28,6 +30,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use file::Usage;
 use parking_lot::Mutex;
+use refused::Refused;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -38,10 +41,11 @@ pub(crate) struct Tokens {
     /// Lock order: this, then the state of a file.
     files: Mutex<BTreeMap<Ino, Arc<TokenFile>>>,
     usage: Arc<Usage>,
+    pub(crate) refused: Refused,
 }
 
 impl Tokens {
-    pub(super) fn new(services: &Services) -> Arc<Tokens> {
+    pub(super) fn new(services: &Services, recovered: Arc<RecoveryArea>) -> Arc<Tokens> {
         Arc::new(Tokens {
             client: Arc::clone(&services.client),
             committer: TokenCommitter {
@@ -50,6 +54,7 @@ impl Tokens {
             },
             files: Mutex::default(),
             usage: Arc::default(),
+            refused: Refused::new(&services.client, recovered),
         })
     }
 

@@ -168,15 +168,15 @@ impl Tokens {
         }
     }
 
-    /// Whether any file is open in strict mode or has buffered writes.
+    /// Whether any file is open in strict mode, or has buffered or refused writes.
     pub(crate) fn has_files(&self) -> bool {
-        !self.files.lock().is_empty()
+        !self.refused.is_empty() || !self.files.lock().is_empty()
     }
 
-    /// Commits mapped pages and buffered writes. Also fails if any were lost while the file
-    /// was open.
+    /// Commits mapped pages and buffered writes. Also fails if any were refused earlier, or lost
+    /// while the file was open.
     pub(crate) async fn save_complete(self: &Arc<Self>, ino: Ino) -> Result<()> {
-        let Some(file) = self.find(ino) else { return Ok(()) };
+        let Some(file) = self.find(ino) else { return self.refused.check(ino) };
         if file.state().has_pages {
             // The kernel writes dirty pages back before it drops them.
             let (done, dropped) = oneshot::channel();
@@ -184,30 +184,8 @@ impl Tokens {
             let _ = interrupt::wait(dropped).await?;
         }
         self.flush(&file).await?;
-        let state = file.state();
-        match &state.refused {
-            (ranges, Some(error)) if !ranges.is_empty() => Err(error.clone()),
-            _ if state.losses > 0 => Err(lost(ino)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Records a failed write of mapped pages. The kernel does not repeat it.
-    pub(crate) fn pages_refused(&self, file: &TokenFile, range: Range, error: &FsError) {
-        let is_first = {
-            let refused = &mut file.state().refused;
-            refused.0.insert(range);
-            refused.1.replace(error.clone()).is_none()
-        };
-        if is_first {
-            let path = self.client.metadata.named(file.ino);
-            tracing::error!(path, %error, "cannot commit the stores through a mapping");
-        }
-    }
-
-    /// Records that a range was written again or truncated.
-    pub(crate) fn replaced(&self, ino: Ino, range: Range) {
-        self.find(ino).inspect(|file| file.state().refused.0.remove(range));
+        self.refused.check(ino)?;
+        if file.losses() > 0 { Err(lost(ino)) } else { Ok(()) }
     }
 
     /// Flushes all files, and returns the first error. A loss is an error here.
@@ -267,6 +245,11 @@ impl Tokens {
         tracing::error!(path, %error, "cannot commit buffered writes; they are lost");
         let mut state = file.state();
         state.losses += 1;
+        if matches!(error.code, Code::NoSpace | Code::QuotaExceeded) {
+            for (offset, data) in state.cache.dirty().runs() {
+                self.refused.add(file.ino, Range::of_len(offset, data.len() as u64), error);
+            }
+        }
         self.abandon(file, &mut state);
         drop(state);
         self.retire_and_evict(file);
