@@ -128,3 +128,23 @@ fn regression_mount_is_refused_while_it_has_a_reused_number_open() {
         assert_eq!(write_to_lost_file(w, ROLL_BACK, true), Some(nix::libc::EPERM))
     });
 }
+
+#[test]
+fn regression_two_restores_of_one_backup_number_their_snapshots_differently() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        sh(
+            w,
+            &server,
+            "dfs mkdir /d; for n in $(seq 20); do dfs snapshot create /d s$n; done; dfs backup copy",
+        );
+        for mount in ["a", "b"] {
+            server.kill();
+            sh(w, &server, "rm -r data; dfs restore copy data");
+            server.start();
+            let _mount = w.mount(&server, mount);
+            sh(w, &server, &format!("stat -c %i {mount}/d/.snapshots/s* >> numbers"));
+        }
+        sh(w, &server, "test $(sort -u numbers | wc -l) = 40");
+    });
+}

@@ -15,6 +15,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::history::view::{VIEWS_MAX, in_view};
 use dfs_core::history::when;
 use dfs_core::name::Name;
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
@@ -163,7 +164,10 @@ async fn add_views(state: &State, mut views: Vec<View>) -> Result<()> {
                 && tables.points.get(&view.point).is_some_and(Point::is_retained)
         });
         let key = |count: u64| Table::View.key(&[count % VIEWS_MAX + 1]);
-        for (count, view) in (tables.view_count..).zip(&views) {
+        // A skip can pass the count at which a view would have ended.
+        let is_free = |count: &u64| !tables.views.contains_key(&(count % VIEWS_MAX + 1));
+        let counts = (tables.view_count..tables.view_count + VIEWS_MAX).filter(is_free);
+        for (count, view) in counts.zip(&views) {
             batch.records.extend(count.checked_sub(VIEWS_KEPT).map(|old| (key(old), None)));
             batch.records.insert(key(count), Some(view.to_bytes()));
             batch.records.insert(Table::ViewCount.key(&[]), Some((count + 1).to_bytes()));
@@ -175,14 +179,13 @@ async fn add_views(state: &State, mut views: Vec<View>) -> Result<()> {
     Ok(())
 }
 
-/// Leaves out view numbers. The views end that would have ended if those had been used.
-pub(super) fn skip_views(tables: &Tables, count: u64, batch: &mut Batch) {
-    if tables.settings.is_none() {
-        return;
+/// Leaves out view numbers after a rollback. How many depends on the time, so that two restores of
+/// one backup continue at different numbers.
+pub(super) fn skip_views(tables: &Tables, now: Timestamp, batch: &mut Batch) {
+    const NANOS_PER_VIEW: i128 = 4_000_000;
+    if tables.settings.is_some() {
+        let gap =
+            VIEWS_KEPT + (now.as_nanos() / NANOS_PER_VIEW) as u64 % (VIEWS_MAX - 3 * VIEWS_KEPT);
+        batch.records.insert(Table::ViewCount.key(&[]), Some((tables.view_count + gap).to_bytes()));
     }
-    let skipped = tables.view_count..tables.view_count + count;
-    batch.records.insert(Table::ViewCount.key(&[]), Some(skipped.end.to_bytes()));
-    let ended = skipped.filter_map(|count| Some(count.checked_sub(VIEWS_KEPT)? % VIEWS_MAX + 1));
-    let ended = ended.filter(|number| tables.views.contains_key(number));
-    batch.records.extend(ended.map(|number| (Table::View.key(&[number]), None)));
 }

@@ -17,8 +17,6 @@ const GAP: u64 = 1 << 28;
 /// Up to another [`GAP`] is added, one number for each of these nanoseconds on the clock, so that
 /// two restores of one backup continue at different numbers.
 const NANOS_PER_NUMBER: i128 = 64_000;
-/// One view number is skipped for this many inode numbers.
-const INOS_PER_VIEW: u64 = 1 << 14;
 /// A mount's numbers count up to this far above the first of this start, which bounds its effect.
 const REPORTED_MAX: u64 = 4 * GAP;
 /// Nothing is skipped above this, because history needs numbers of at most 40 bits.
@@ -89,14 +87,15 @@ impl LostNumbers {
     }
 
     async fn skip_above(&self, runs: &mut Runs, floor: u64) -> Result<()> {
-        let gap = GAP + (self.state.clock.wall().as_nanos() / NANOS_PER_NUMBER) as u64 % GAP;
+        let now = self.state.clock.wall();
+        let gap = GAP + (now.as_nanos() / NANOS_PER_NUMBER) as u64 % GAP;
         let first = self.limit()?.max(floor) + gap;
         if first > LIMIT_MAX {
             return Ok(());
         }
         let _editing = self.state.catalog.editing.lock().await;
         let mut batch = Batch { numbers: [(INO_LIMIT.into(), first)].into(), ..Batch::default() };
-        browse::skip_views(&self.state.catalog.tables(), gap / INOS_PER_VIEW, &mut batch);
+        browse::skip_views(&self.state.catalog.tables(), now, &mut batch);
         let end = self.state.edit(Edit::Records(batch.into(), Default::default())).await?;
         runs.earlier.push(std::mem::replace(&mut runs.first, first)..end);
         tracing::info!(first, "the metadata may be an earlier copy, so inode numbers were skipped");
