@@ -331,23 +331,31 @@ fn regression_buffered_or_mapped_data_beyond_a_quota_is_not_published() {
 }
 
 #[test]
-fn regression_refused_stores_to_a_closed_file_in_strict_mode_reach_the_recovery_area() {
-    let script = r#"
+fn regression_refused_data_of_closed_files_in_strict_mode_reaches_the_recovery_area() {
+    let write = r#"
         dfs mkdir /q; echo good > a/q/good; dfs quota set /q --size 1M
-        head -c 3M /dev/urandom > random; truncate -s 3M a/q/new
+        head -c 3M /dev/urandom > random; truncate -s 3M a/q/mapped a/q/buffered
         python3 -c "if True:
             import mmap, os
             data = open('random', 'rb').read()
-            pages = mmap.mmap(os.open('a/q/new', os.O_RDWR), 0); os.closerange(3, 99)
+            pages = mmap.mmap(os.open('a/q/mapped', os.O_RDWR), 0); os.closerange(3, 99)
+            os.write(os.open('a/q/buffered', os.O_WRONLY), data)
             pages[:] = data; os._exit(0)"
-        refused 'quota exceeded' mv a/q/new a/q/good
-        dfs quota remove /q; refused 'quota exceeded' mv a/q/new a/q/good
-        entry="--cache cache-a $(basename cache-a/recovered/*.txt .txt)"
-        dfs recovered apply --force $entry; dfs recovered drop $entry
-        mv a/q/new a/q/good; dfs cat /q/good | cmp random"#;
+        for file in mapped buffered; do refused 'quota exceeded' mv a/q/$file a/q/good; done"#;
+    let recover = r#"
+        dfs quota remove /q
+        for file in mapped buffered; do
+            refused 'quota exceeded' mv a/q/$file a/q/good
+            entry="--cache cache-a $(getfattr --only-values -n user.dfs.conflict a/q/$file)"
+            dfs recovered apply --force $entry; dfs recovered drop $entry
+            mv a/q/$file a/q/good; dfs cat /q/good | cmp random
+        done"#;
     world::run(LIMIT, move |w| {
         let server = w.server();
-        let _a = w.mount_builder(&server, "a").option("mode=strict").start();
-        sh(w, &server, script);
+        for script in [write, recover] {
+            let mut a = w.mount_builder(&server, "a").option("mode=strict,write_back=on").start();
+            sh(w, &server, script);
+            a.unmount();
+        }
     });
 }

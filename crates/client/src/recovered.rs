@@ -27,6 +27,12 @@ pub const RECOVERED_AGE_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum entries per inode and second.
 const NAME_TRIES: u32 = 10_000;
 
+/// How the reason of an entry ends if the server had refused its data.
+pub(crate) const REFUSALS: [(Code, &str); 2] = [
+    (Code::QuotaExceeded, "; a quota had kept it from being saved"),
+    (Code::NoSpace, "; a full server had kept it from being saved"),
+];
+
 /// The origin of an entry and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Meta {
@@ -161,17 +167,24 @@ impl RecoveryArea {
 
     /// Adds bytes that are not in the cache to an entry, which is new if it has no name. Returns
     /// the name. They have no other place, so the limit of the area does not apply.
-    pub(crate) fn save_range(&self, mut entry: Entry, offset: u64, bytes: &[u8]) -> Result<String> {
-        let (is_new, range) = (entry.name.is_empty(), Range::of_len(offset, bytes.len() as u64));
+    pub(crate) fn save_runs(
+        &self,
+        mut entry: Entry,
+        runs: &[(u64, impl AsRef<[u8]>)],
+    ) -> Result<String> {
+        let is_new = entry.name.is_empty();
         if is_new {
             entry.name = self.new_name(entry.ino, entry.meta.time)?;
         }
         let (path, mut ranges) = (self.data_path(&entry.name), RangeSet::new());
-        entry.dirty.iter().chain([&range]).for_each(|range| ranges.insert(*range));
+        let added = runs.iter().map(|(at, bytes)| Range::of_len(*at, bytes.as_ref().len() as u64));
+        entry.dirty.iter().copied().chain(added).for_each(|range| ranges.insert(range));
         (entry.dirty, entry.local) = (ranges.iter().collect(), ranges.iter().collect());
-        entry.size = entry.size.max(range.end);
-        let write =
-            |file: File| file.set_len(entry.size).and_then(|()| file.write_all_at(bytes, offset));
+        entry.size = entry.size.max(entry.dirty.last().map_or(0, |last| last.end));
+        let write = |file: File| {
+            file.set_len(entry.size)?;
+            runs.iter().try_for_each(|(at, bytes)| file.write_all_at(bytes.as_ref(), *at))
+        };
         let file = File::options().write(true).create_new(is_new).mode(0o600).open(&path);
         file.and_then(write).map_err(|e| io_error("write", &path, &e))?;
         replace(&self.manifest_path(&entry.name), entry.manifest().as_bytes())?;

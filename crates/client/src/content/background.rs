@@ -102,9 +102,7 @@ impl Content {
     /// Commits all work and releases all leases, several files at a time.
     pub(crate) async fn stop(&self) {
         self.services.client.send_pending_changes().await;
-        if let Err(error) = self.tokens.flush_all().await {
-            tracing::error!(%error, "cannot commit buffered writes; they are lost");
-        }
+        Box::pin(self.tokens.stop()).await;
         let commits = self.services.files.all().into_iter().map(|file| {
             let content = self.arc();
             async move { Box::pin(content.stop_file(&file)).await }

@@ -148,6 +148,9 @@ impl Vfs {
             self.release(opened.fh)?;
             return Err(error);
         }
+        if flags.truncate {
+            self.content.rescuer.supersede(ino);
+        }
         // Only with a flush does `close` write mapped pages back and report their errors.
         let may_be_dirty = flags.write && (options.write_back || flags.read);
         Ok(Opened { flush: opened.flush || may_be_dirty, ..opened })
@@ -236,11 +239,9 @@ impl Vfs {
             Ok(len) if write.at.is_some() => {
                 refused.replaced(handle.ino, Range::of_len(off, *len as u64))
             }
+            // The kernel does not repeat the write, and after a close it cannot report the failure.
             Err(error) if mapped => {
-                let cached = self.content.services.files.find(handle.ino);
-                let size = cached.map_or(0, |file| file.view().working.size());
-                Box::pin(refused.add_pages((handle.ino, creds.uid, size), (off, data), error))
-                    .await;
+                Box::pin(refused.add(handle.ino, creds.uid, &[(off, data)], error)).await
             }
             _ => {}
         }

@@ -14,7 +14,7 @@ use crate::content::services::Services;
 use crate::pending::queue::fences::Origin;
 use crate::pending::queue::lost_lock;
 use crate::pending::replay::{OwnCommit, OwnCommits};
-use crate::recovered::{Meta, RecoveryArea};
+use crate::recovered::{Meta, REFUSALS, RecoveryArea};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
@@ -28,12 +28,6 @@ use std::time::Duration;
 
 /// Delay before a request to the server or a move to the recovery area is retried.
 const RETRY: Duration = Duration::from_secs(5);
-
-/// How the reason of a recovery entry ends if the server had refused its data.
-const REFUSALS: [(Code, &str); 2] = [
-    (Code::QuotaExceeded, "; a quota had kept it from being saved"),
-    (Code::NoSpace, "; a full server had kept it from being saved"),
-];
 
 /// Saves unsaved work that has no lease.
 pub(crate) struct Rescuer {

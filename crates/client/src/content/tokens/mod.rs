@@ -54,7 +54,7 @@ impl Tokens {
             },
             files: Mutex::default(),
             usage: Arc::default(),
-            refused: Refused::new(&services.client, recovered),
+            refused: Refused::new(services, recovered),
         })
     }
 

@@ -74,7 +74,7 @@ impl Tokens {
             match flushed {
                 Ok(()) => return file.state().cache.surrender(id, wanted),
                 Err(error) if Instant::now() >= give_up_at => {
-                    self.lose(file, &error);
+                    self.preserve(file, &error).await;
                     return Range::ALL;
                 }
                 Err(_) => drop(lock),

@@ -2,16 +2,24 @@
 //! file must not replace another, also after its close.
 
 use crate::client::Client;
-use crate::recovered::{Entry, Meta, RecoveryArea};
+use crate::content::file::table::FileTable;
+use crate::content::services::Services;
+use crate::recovered::{Entry, Meta, REFUSALS, RecoveryArea};
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{FsError, Ino, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Longest wait for the version and size of a file.
+const ATTR_WAIT: Duration = Duration::from_secs(5);
 
 /// The files that lack data.
 pub(crate) struct Refused {
     client: Arc<Client>,
+    cached: Arc<FileTable>,
     recovered: Arc<RecoveryArea>,
     files: Mutex<BTreeMap<Ino, Missing>>,
 }
@@ -20,7 +28,7 @@ struct Missing {
     /// Not empty.
     ranges: RangeSet,
     error: FsError,
-    /// The entry of the recovery area that has the mapped pages.
+    /// The entry of the recovery area that has the data.
     entry: Option<String>,
 }
 
@@ -31,49 +39,52 @@ impl Missing {
 }
 
 impl Refused {
-    pub(super) fn new(client: &Arc<Client>, recovered: Arc<RecoveryArea>) -> Refused {
-        Refused { client: Arc::clone(client), recovered, files: Mutex::default() }
+    pub(super) fn new(services: &Services, recovered: Arc<RecoveryArea>) -> Refused {
+        let (client, cached) = (Arc::clone(&services.client), Arc::clone(&services.files));
+        Refused { client, cached, recovered, files: Mutex::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.files.lock().is_empty()
     }
 
-    pub(super) fn add(&self, ino: Ino, range: Range, error: &FsError) {
-        self.files.lock().entry(ino).or_insert_with(|| Missing::new(error)).ranges.insert(range);
-    }
-
-    /// Moves mapped pages to the recovery area. The kernel does not repeat their write, and after a
-    /// close it cannot report the failure. `known_size` applies if the server does not answer.
-    pub(crate) async fn add_pages(
+    /// Moves the runs of bytes that `uid` has written to the recovery area, if the file has a name.
+    pub(crate) async fn add(
         &self,
-        (ino, uid, known_size): (Ino, u32, u64),
-        (offset, data): (u64, &[u8]),
+        ino: Ino,
+        uid: u32,
+        runs: &[(u64, impl AsRef<[u8]>)],
         error: &FsError,
     ) {
-        let (attr, range) = (self.client.attr(ino).await, Range::of_len(offset, data.len() as u64));
-        if attr.as_ref().is_ok_and(|attr| attr.nlink == 0) {
-            return self.add(ino, range, error);
-        }
-        let (base_ver, size) = attr.map_or((0, known_size), |attr| (attr.content_ver, attr.size));
+        let attr = timeout(ATTR_WAIT, self.client.attr(ino)).await.ok().and_then(Result::ok);
+        let has_name = attr.as_ref().is_none_or(|attr| attr.nlink > 0);
+        let cached_size = self.cached.find(ino).map_or(0, |file| file.view().working.size());
+        let (base_ver, size) = attr.map_or((0, cached_size), |attr| (attr.content_ver, attr.size));
+        // The next mount recognizes the refusal by this ending.
+        let ending = REFUSALS.iter().find(|(code, _)| *code == error.code).map_or("", |it| it.1);
         let meta = Meta {
             path: self.client.metadata.last_path(ino),
             uid,
-            reason: format!("the server refused stores through a mapping: {error}"),
+            reason: format!("a write in strict mode failed: {error}{ending}"),
             time: self.client.clock.wall(),
         };
+        let (name, dirty, local) = Default::default();
+        let new = Entry { name, meta, ino, base_ver, size, dirty, local };
         let mut files = self.files.lock();
         let missing = files.entry(ino).or_insert_with(|| Missing::new(error));
-        missing.ranges.insert(range);
-        let (name, dirty, local) = Default::default();
-        let entry = match missing.entry.as_ref().map(|name| self.recovered.get(name)) {
-            Some(Ok(earlier)) => Entry { size: earlier.size.max(size), ..earlier },
-            _ => Entry { name, meta, ino, base_ver, size, dirty, local },
-        };
-        match self.recovered.save_range(entry, offset, data) {
-            Ok(name) => missing.entry = Some(name),
-            Err(error) => {
-                tracing::error!(%ino, %error, "cannot keep refused stores through a mapping")
+        for (offset, data) in runs {
+            missing.ranges.insert(Range::of_len(*offset, data.as_ref().len() as u64));
+        }
+        if has_name {
+            let entry = match missing.entry.as_ref().map(|name| self.recovered.get(name)) {
+                Some(Ok(earlier)) => Entry { size: earlier.size.max(size), ..earlier },
+                _ => new,
+            };
+            match self.recovered.save_runs(entry, runs) {
+                Ok(name) => missing.entry = Some(name),
+                Err(error) => {
+                    tracing::error!(%ino, %error, "cannot keep refused writes; they are lost")
+                }
             }
         }
     }

@@ -243,13 +243,33 @@ impl Tokens {
     pub(super) fn lose(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
         let path = self.client.metadata.named(file.ino);
         tracing::error!(path, %error, "cannot commit buffered writes; they are lost");
+        self.drop_unsaved(file);
+    }
+
+    /// As [`lose`](Tokens::lose), but the data moves to the recovery area. The caller has the lock
+    /// on the whole file.
+    pub(super) async fn preserve(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
+        let unsaved = {
+            let state = file.state();
+            state.unsaved.as_ref().map(|it| (it.writer.uid, state.cache.dirty().runs()))
+        };
+        let Some((uid, runs)) = unsaved else { return };
+        Box::pin(self.refused.add(file.ino, uid, &runs, error)).await;
+        self.drop_unsaved(file);
+    }
+
+    /// Flushes all files for the last time. What the server refuses moves to the recovery area.
+    pub(crate) async fn stop(self: &Arc<Self>) {
+        for file in self.all() {
+            let Err(error) = self.flush(&file).await else { continue };
+            let _lock = file.ranges.lock_all().await;
+            self.preserve(&file, &error).await;
+        }
+    }
+
+    fn drop_unsaved(self: &Arc<Self>, file: &Arc<TokenFile>) {
         let mut state = file.state();
         state.losses += 1;
-        if matches!(error.code, Code::NoSpace | Code::QuotaExceeded) {
-            for (offset, data) in state.cache.dirty().runs() {
-                self.refused.add(file.ino, Range::of_len(offset, data.len() as u64), error);
-            }
-        }
         self.abandon(file, &mut state);
         drop(state);
         self.retire_and_evict(file);
