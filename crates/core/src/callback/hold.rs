@@ -95,6 +95,8 @@ struct WeakHolds {
     inos: BTreeSet<Ino>,
     /// The session also holds [`Holds::recovered`].
     holds_recovered: bool,
+    /// The session holds every orphan, because its open inodes are not all known.
+    holds_all: bool,
 }
 
 /// The open inodes that the name server must track.
@@ -150,8 +152,8 @@ impl Holds {
         self.open.by_session.get(&session).into_iter().flatten().copied()
     }
 
-    /// H7: adds weak holds on inodes that a lapsed session may have open, up to a total of
-    /// `promises_per_session`. Returns whether the session has any.
+    /// H7: adds weak holds on inodes that a lapsed session may have open: on all of them beyond a
+    /// total of `promises_per_session`. Returns whether the session has any.
     pub fn weaken(
         &mut self,
         session: SessionId,
@@ -159,12 +161,14 @@ impl Holds {
         until: BootTime,
         config: &Config,
     ) -> bool {
-        if inos.is_empty() && !self.weak.contains_key(&session) {
+        let is_incomplete = self.incomplete.contains(&session);
+        if inos.is_empty() && !is_incomplete && !self.weak.contains_key(&session) {
             return false;
         }
         let weak = self.weak.entry(session).or_default();
         weak.until = until;
         let room = config.promises_per_session.saturating_sub(weak.inos.len());
+        weak.holds_all |= is_incomplete || inos.len() > room;
         weak.inos.extend(inos.into_iter().take(room));
         true
     }
@@ -203,7 +207,9 @@ impl Holds {
 
     fn drop_weak(&mut self, session: SessionId) -> Vec<Ino> {
         let Some(mut weak) = self.weak.remove(&session) else { return Vec::new() };
-        if weak.holds_recovered {
+        if weak.holds_all {
+            weak.inos.extend(self.orphans.keys());
+        } else if weak.holds_recovered {
             weak.inos.extend(&self.recovered);
         }
         weak.inos.into_iter().collect()
@@ -284,7 +290,9 @@ impl Holds {
 
     fn is_held(&self, ino: Ino) -> bool {
         let holds = |weak: &WeakHolds| {
-            weak.inos.contains(&ino) || weak.holds_recovered && self.recovered.contains(&ino)
+            weak.holds_all
+                || weak.inos.contains(&ino)
+                || weak.holds_recovered && self.recovered.contains(&ino)
         };
         self.open.claimed(ino) || self.weak.values().any(holds)
     }
@@ -311,6 +319,18 @@ mod tests {
         holds.open(SESSION, Ino(5), &Config::default());
         [5, 6].into_iter().for_each(|ino| holds.orphan(Ino(ino), LATER));
         assert_eq!(holds.held_orphans(), [Ino(5)].into());
+    }
+
+    #[test]
+    fn regression_lapsed_session_keeps_an_orphan_whose_hold_was_shed() {
+        let (mut holds, config) = (Holds::default(), Config::default());
+        holds.open(SESSION, Ino(5), &config);
+        holds.shed(SESSION, &BTreeSet::new(), &config);
+        assert!(holds.weaken(SESSION, Vec::new(), LATER, &config));
+        holds.orphan(Ino(5), START);
+        assert!(!holds.free(START, Ino(5)));
+        assert_eq!(holds.end_weak(LATER, SESSION), [Ino(5)]);
+        assert!(holds.free(LATER, Ino(5)));
     }
 
     #[test]
