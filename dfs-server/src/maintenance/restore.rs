@@ -6,7 +6,8 @@ use super::contents::{Contents, Found};
 use super::storage::Storage;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
-use crate::storage::metadata::{self, Durability, MetaStore};
+use crate::storage::metadata::number_names::HOME;
+use crate::storage::metadata::{self, Batch, Durability, MetaStore, Read, SqliteStore};
 use crate::storage::objects::{Depth, Health, ObjectStore, Options};
 use dfs_core::data_dir::BACKUP;
 use dfs_core::fsck::Inconsistency;
@@ -102,6 +103,7 @@ pub async fn restore(from: &Path, to: &Path) -> Result<Restored> {
 
 /// Turns a filled directory into a data directory.
 pub(super) fn complete(data: &DataDir, is_secured: bool) -> Result<()> {
+    forget_home(data)?;
     if is_secured {
         // This directory keeps the result closed if the process dies before `set_secured`.
         make_dir(&data.security()).map_err(cannot("create", &data.security()))?;
@@ -111,6 +113,17 @@ pub(super) fn complete(data: &DataDir, is_secured: bool) -> Result<()> {
     if is_secured {
         data.set_secured()?;
         crate::auth::remove_backup_marker(data)?;
+    }
+    Ok(())
+}
+
+/// Without creation times, the new database can have the fingerprint of the one that it replaces.
+fn forget_home(data: &DataDir) -> Result<()> {
+    let store = SqliteStore::open(&data.meta_db())?;
+    // A damaged backup must still become a directory that can be repaired.
+    if store.number(HOME).ok().flatten() == Some(data.metadata_fingerprint()?) {
+        let batch = Batch { numbers: [(HOME.into(), 0)].into(), ..Batch::default() };
+        store.commit(store.epoch()?, store.last_commit()?, &batch, Durability::Strict)?;
     }
     Ok(())
 }
@@ -249,4 +262,25 @@ fn make_dir(path: &Path) -> io::Result<()> {
 pub(super) fn cannot(attempt: &str, path: &Path) -> impl Fn(io::Error) -> FsError + use<> {
     let attempt = format!("{attempt} {}", path.display());
     move |error| disk::failed(&attempt, &error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn regression_restored_metadata_is_never_at_home() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::begin(dir.path()).unwrap();
+        let store = metadata::open(&data.meta_db()).unwrap();
+        let numbers = [(HOME.into(), data.metadata_fingerprint().unwrap())].into();
+        let batch = Batch { numbers, ..Batch::default() };
+        store
+            .commit(store.raise_epoch().unwrap(), dfs_core::Seq(1), &batch, Durability::Strict)
+            .unwrap();
+        store.finish().unwrap();
+        drop(store);
+        complete(&data, false).unwrap();
+        assert_eq!(metadata::open(&data.meta_db()).unwrap().number(HOME), Ok(Some(0)));
+    }
 }
