@@ -123,9 +123,9 @@ fn regression_mount_tells_a_rolled_back_server_its_inode_numbers() {
 }
 
 #[test]
-fn regression_mount_is_refused_while_it_has_a_reused_number_open() {
+fn regression_rolled_back_server_does_not_reuse_the_numbers_of_an_absent_mount() {
     world::run(LIMIT, |w| {
-        assert_eq!(write_to_lost_file(w, ROLL_BACK, true), Some(nix::libc::EPERM))
+        assert_eq!(write_to_lost_file(w, ROLL_BACK, true), Some(nix::libc::ESTALE))
     });
 }
 

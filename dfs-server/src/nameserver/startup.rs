@@ -21,7 +21,7 @@ use super::namespace::history::{self, History};
 use super::namespace::lock_check::LockCheck;
 use super::namespace::mutate::Mutator;
 use super::namespace::reads::Reader;
-use super::namespace::reservations;
+use super::namespace::{reservations, starts};
 use super::op::PERSISTENT_LOCKS_USED_KEY;
 use super::session::Sessions;
 use super::session::traffic::Traffic;
@@ -235,6 +235,7 @@ fn first_commit(
     batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
     batch.numbers.insert(RECORDS_LOOKUPS.into(), 1);
     super::takeover::record(store, epoch, is_new, &mut batch)?;
+    starts::record(store, now, &mut batch)?;
     let first = seq.lock().expect("no panic under this lock").next();
     let position = history::begin((now.as_nanos() as u64).max(1), first, &mut batch);
     store.commit(epoch, first, &batch, Durability::Strict)?;

@@ -18,6 +18,7 @@ mod http_uploads;
 mod import;
 mod killed_client;
 mod late_changes;
+mod lost_numbers;
 mod many;
 mod monitoring;
 mod negotiation;

@@ -2,7 +2,8 @@
 
 use super::{Answer, NOBODY, Services, single};
 use crate::nameserver::{Message, StoresFor};
-use dfs_core::{Code, FsError, Result, Seq, SessionId};
+use dfs_core::history::view::snapshots_dir;
+use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId};
 use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::credentials_to;
 use dfs_proto::status;
@@ -28,17 +29,20 @@ impl Services {
         }
     }
 
+    /// Runs in its own task, because a skip must be recorded even if the client disconnects.
+    async fn admit(&self, known: KnownInodes) -> Result<()> {
+        let server = self.server.clone();
+        let admitted = tokio::spawn(async move { server.history.lost_numbers.admit(&known).await });
+        let Ok(admitted) = admitted.await else { fail!(Unavailable, "the server is stopping") };
+        admitted
+    }
+
     async fn attach(&self, attach: &mut Attach) -> Result<(u64, mpsc::Receiver<Message>)> {
         if !self.peer.has_session(&self.server, SessionId(attach.sid)) {
             fail!(SessionExpired, "session {} does not belong to {}", attach.sid, self.peer.name());
         }
         if let Some(known) = attach.known.take() {
-            // A skip must be recorded even if the client disconnects.
-            let server = self.server.clone();
-            let admitted =
-                tokio::spawn(async move { server.history.lost_numbers.admit(&known).await });
-            let Ok(admitted) = admitted.await else { fail!(Unavailable, "the server is stopping") };
-            admitted?;
+            self.admit(known).await?;
         }
         self.peer.limit(&mut attach.features);
         let stores = match (&self.security, self.peer.at_stores()) {
@@ -116,8 +120,15 @@ impl Session for Services {
     async fn reclaim(&self, req: Request<ReclaimReq>) -> Answer<ReclaimRep> {
         let req = req.into_inner();
         let caller = self.caller(&req);
-        self.answer("reclaim", req.identity(), async { self.server.sessions.reclaim(&caller, req) })
-            .await
+        self.answer("reclaim", req.identity(), async {
+            // Mounts up to aa3fa6a report their numbers only here.
+            let open = req.open.iter().filter(|ino| snapshots_dir(Ino(**ino)).is_some());
+            let highest = open.max().copied().unwrap_or(0);
+            let reply = self.server.sessions.reclaim(&caller, req)?;
+            self.admit(KnownInodes { first_version: u64::MAX, highest, open: Vec::new() }).await?;
+            Ok(reply)
+        })
+        .await
     }
 
     async fn reclaim_done(&self, req: Request<ReclaimDoneReq>) -> Answer<ReclaimDoneRep> {

@@ -2,6 +2,7 @@
 //! still have a file open under such a number, and would then reach an unrelated file.
 
 use super::browse;
+use super::starts::{self, NANOS_PER_NUMBER};
 use crate::nameserver::committer::Edit;
 use crate::nameserver::state::State;
 use crate::storage::metadata::Batch;
@@ -12,15 +13,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// The fewest numbers that are skipped. Several skips still leave 32-bit numbers.
+/// The fewest numbers that are skipped. Several skips still leave 32-bit numbers. The clock adds up
+/// to as many again, so that two restores of one backup continue at different numbers.
 const GAP: u64 = 1 << 28;
-/// Up to another [`GAP`] is added, one number for each of these nanoseconds on the clock, so that
-/// two restores of one backup continue at different numbers.
-const NANOS_PER_NUMBER: i128 = 64_000;
 /// A mount's numbers count up to this far above the first of this start, which bounds its effect.
 const REPORTED_MAX: u64 = 4 * GAP;
-/// Nothing is skipped above this, because history needs numbers of at most 40 bits.
-const LIMIT_MAX: u64 = 1 << 39;
+/// Further lost inodes that a mount has open count as reused.
+const LOOKUPS_MAX: usize = 1024;
 
 /// The numbers that this start has allocated.
 struct Runs {
@@ -61,19 +60,29 @@ impl LostNumbers {
     /// Skips the numbers that a mount knows from an earlier start but the metadata lacks. Fails
     /// with `NotPermitted` if it has one open that was allocated again.
     pub async fn admit(&self, known: &KnownInodes) -> Result<()> {
-        let first = self.state.first_ino.0;
-        if known.first_version == self.state.first_version || known.highest < first {
+        if known.first_version == self.state.first_version {
+            return Ok(());
+        }
+        let missed = starts::first_inos_after(&*self.state.store, known.first_version)?;
+        let Some((&lowest, &own)) = missed.last().zip(missed.first()) else { return Ok(()) };
+        if known.highest < lowest {
             return Ok(());
         }
         let mut runs = self.runs.lock().await;
-        if (runs.first..first + REPORTED_MAX).contains(&known.highest) {
+        let is_skipped = !runs.earlier.is_empty() && known.highest < runs.first;
+        if !is_skipped && known.highest < own + REPORTED_MAX {
             self.skip_above(&mut runs, known.highest).await?;
         }
-        let current = runs.first..self.limit()?;
-        let is_reused =
-            |ino: &&u64| runs.earlier.iter().chain([&current]).any(|run| run.contains(ino));
-        if let Some(ino) = known.open.iter().find(is_reused) {
-            fail!(
+        let mut allocated = runs.earlier.clone();
+        allocated.push(runs.first..self.limit()?);
+        drop(runs);
+        for (index, ino) in known.open.iter().filter(|ino| **ino >= lowest).enumerate() {
+            let is_reused = match *ino < own {
+                true => index >= LOOKUPS_MAX || self.state.store.inode(Ino(*ino))?.is_some(),
+                false => allocated.iter().any(|run| run.contains(ino)),
+            };
+            require!(
+                !is_reused,
                 NotPermitted,
                 "the server has lost the open inode {ino} and has reused its number: close the \
                  files on this mount, or mount again"
@@ -88,9 +97,9 @@ impl LostNumbers {
 
     async fn skip_above(&self, runs: &mut Runs, floor: u64) -> Result<()> {
         let now = self.state.clock.wall();
-        let gap = GAP + (now.as_nanos() / NANOS_PER_NUMBER) as u64 % GAP;
+        let gap = GAP + now.as_nanos() as u64 / NANOS_PER_NUMBER % GAP;
         let first = self.limit()?.max(floor) + gap;
-        if first > LIMIT_MAX {
+        if !starts::may_skip_to(first) {
             return Ok(());
         }
         let _editing = self.state.catalog.editing.lock().await;

@@ -203,10 +203,15 @@ impl Client {
 
     /// Opens the control stream, which may be refused.
     pub async fn try_attach(&mut self) -> (Control, Attached) {
+        self.try_attach_knowing(None).await
+    }
+
+    /// The same for a client that was attached before.
+    pub async fn try_attach_knowing(&mut self, known: Option<KnownInodes>) -> (Control, Attached) {
         let (tx, rx) = mpsc::channel(16);
         let features = self.rep.features.clone();
         let attach =
-            Attach { sid: self.rep.sid, epoch: self.rep.epoch, features, ..Default::default() };
+            Attach { sid: self.rep.sid, epoch: self.rep.epoch, features, known, takeover: None };
         tx.send(FromClient { kind: Some(from_client::Kind::Attach(attach)) }).await.unwrap();
         let stream = self.session.control(ReceiverStream::new(rx)).await.unwrap().into_inner();
         let mut control = Control { tx, stream };
