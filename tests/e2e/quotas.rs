@@ -359,3 +359,57 @@ fn regression_refused_data_of_closed_files_in_strict_mode_reaches_the_recovery_a
         }
     });
 }
+
+/// Leaves buffered writes of `a/q/new` that `close` has refused.
+const REFUSED_AT_CLOSE: &str = "
+    dfs mkdir /q; echo good > a/q/good; dfs quota set /q --size 1M; head -c 3M /dev/urandom > random
+    refused 'quota exceeded' dd if=random of=a/q/new bs=1M";
+const WRITE_BACK: &str = "mode=strict,write_back=on";
+
+#[test]
+fn regression_refused_buffered_writes_survive_a_killed_mount() {
+    let recover = "
+        dfs quota remove /q; refused 'quota exceeded' mv a/q/new a/q/good
+        entry=$(getfattr --only-values -n user.dfs.conflict a/q/new)
+        dfs recovered apply --cache cache-a $entry; dfs cat /q/new | cmp random";
+    world::run(LIMIT, move |w| {
+        let server = w.server();
+        let mut a = w.mount_builder(&server, "a").option(WRITE_BACK).start();
+        sh(w, &server, REFUSED_AT_CLOSE);
+        a.kill_and_detach();
+        a.again();
+        sh(w, &server, recover);
+    });
+}
+
+#[test]
+fn regression_refused_buffered_writes_allow_a_rewrite_and_leave_no_copy_once_committed() {
+    let script = "
+        entries() { test $(find cache-a -path '*/recovered/*.txt' | wc -l) = $1; }
+        echo small > a/q/new; mv a/q/new a/q/good; dfs cat /q/good | grep -qx small
+        refused 'quota exceeded' dd if=random of=a/q/new bs=1M; entries 2
+        dfs quota remove /q; mv a/q/new a/q/good; dfs cat /q/good | cmp random; entries 1";
+    world::run(LIMIT, move |w| {
+        let server = w.server();
+        let _a = w.mount_builder(&server, "a").option(WRITE_BACK).start();
+        sh(w, &server, REFUSED_AT_CLOSE);
+        sh(w, &server, script);
+    });
+}
+
+#[test]
+fn regression_unmount_reports_refused_writes_that_a_full_cache_disk_cannot_keep() {
+    world::run(LIMIT, |w| {
+        let (server, disk) = (w.server(), w.small_disk("disk", 96));
+        let builder = w.mount_builder(&server, "a").cache(&disk.join("c")).option("cache_size=64m");
+        let mut a = builder.option(WRITE_BACK).start();
+        sh(
+            w,
+            &server,
+            "refused 'No space' dd if=/dev/zero of=disk/f bs=1M; truncate -s -1M disk/f",
+        );
+        sh(w, &server, REFUSED_AT_CLOSE);
+        a.unmount();
+        assert!(a.log().contains("not everything is saved: /q/new"), "{}", a.log());
+    });
+}

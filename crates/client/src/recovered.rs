@@ -183,15 +183,19 @@ impl RecoveryArea {
         entry.size = entry.size.max(entry.dirty.last().map_or(0, |last| last.end));
         let write = |file: File| {
             file.set_len(entry.size)?;
-            runs.iter().try_for_each(|(at, bytes)| file.write_all_at(bytes.as_ref(), *at))
+            runs.iter().try_for_each(|(at, bytes)| file.write_all_at(bytes.as_ref(), *at))?;
+            file.sync_data()
         };
         let file = File::options().write(true).create_new(is_new).mode(0o600).open(&path);
-        file.and_then(write).map_err(|e| io_error("write", &path, &e))?;
-        replace(&self.manifest_path(&entry.name), entry.manifest().as_bytes())?;
-        if is_new {
-            self.announce(&entry);
+        let saved = write(file.map_err(|e| io_error("open", &path, &e))?)
+            .map_err(|e| io_error("write", &path, &e))
+            .and_then(|()| replace(&self.manifest_path(&entry.name), entry.manifest().as_bytes()));
+        match saved {
+            Ok(()) if is_new => self.announce(&entry),
+            Err(_) if is_new => self.remove(&entry.name)?,
+            _ => {}
         }
-        Ok(entry.name)
+        saved.map(|()| entry.name)
     }
 
     fn announce(&self, entry: &Entry) {

@@ -159,11 +159,13 @@ impl Shutdown {
                 Some(format!("{}: {why}{fate}", list_first(&unsaved)))
             }
         };
-        let recovered = self.vfs.recovered();
-        let fate = "it is in the recovery area, see 'dfs recovered'";
+        let list = |files: Vec<String>, fate| {
+            (!files.is_empty()).then(|| format!("{}: {fate}", list_first(&files)))
+        };
         let recovered =
-            (!recovered.is_empty()).then(|| format!("{}: {fate}", list_first(&recovered)));
-        [pending, pages, recovered]
+            list(self.vfs.recovered(), "it is in the recovery area, see 'dfs recovered'");
+        let dropped = list(self.vfs.lost_writes(), "writes that the server refused are lost");
+        [dropped, pending, pages, recovered]
             .into_iter()
             .flatten()
             .reduce(|one, other| format!("{one}; {other}"))

@@ -71,6 +71,11 @@ impl Vfs {
         entries.map(|meta| format!("{} ({})", meta.path.escape_ascii(), meta.reason)).collect()
     }
 
+    /// One line per file with writes that neither the server nor the recovery area could take.
+    pub fn lost_writes(&self) -> Vec<String> {
+        self.content.tokens.refused.lost()
+    }
+
     /// One line per file with unsaved work, with the reason if known.
     pub fn unsaved(&self) -> Vec<String> {
         let line = |file: UnsavedFile| {

@@ -132,6 +132,9 @@ impl Vfs {
             // Only a commit clears these bits, and they must not apply to the new bytes.
             options.write_back = self.client.attr(ino).await?.mode & (S_ISUID | S_ISGID) == 0;
         }
+        if flags.truncate {
+            Box::pin(self.content.tokens.prepare_rewrite(ino)).await?;
+        }
         // Keeps the inode alive while it is open; nothing is read through this handle.
         let OpenFlags { read, execute, .. } = flags;
         let anchor =

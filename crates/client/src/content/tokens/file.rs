@@ -79,6 +79,10 @@ pub(super) struct Unsaved {
     pub(super) written_at: Timestamp,
     /// Why the last flush failed.
     pub(super) failure: Option<FsError>,
+    /// The entry of the recovery area that has the data as of its last refusal.
+    pub(super) copy: Option<String>,
+    /// Nothing was written since then.
+    pub(super) is_copied: bool,
 }
 
 /// The memory that all files take, in bytes.

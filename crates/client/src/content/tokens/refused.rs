@@ -1,6 +1,7 @@
 //! Data of files in strict mode that a program has written but the server has not accepted. Such a
 //! file must not replace another, also after its close.
 
+use super::file::TokenFile;
 use crate::client::Client;
 use crate::content::file::table::FileTable;
 use crate::content::services::Services;
@@ -22,26 +23,34 @@ pub(crate) struct Refused {
     cached: Arc<FileTable>,
     recovered: Arc<RecoveryArea>,
     files: Mutex<BTreeMap<Ino, Missing>>,
+    /// The path and the cause for each file whose data the recovery area could not take.
+    lost: Mutex<BTreeMap<Ino, String>>,
 }
 
 struct Missing {
     /// Not empty.
     ranges: RangeSet,
     error: FsError,
-    /// The entry of the recovery area that has the data.
-    entry: Option<String>,
+    /// The entries of the recovery area that have the data, oldest first.
+    entries: Vec<String>,
 }
 
 impl Missing {
     fn new(error: &FsError) -> Missing {
-        Missing { ranges: RangeSet::new(), error: error.clone(), entry: None }
+        Missing { ranges: RangeSet::new(), error: error.clone(), entries: Vec::new() }
+    }
+
+    fn add(&mut self, runs: &[(u64, impl AsRef<[u8]>)]) {
+        for (offset, data) in runs {
+            self.ranges.insert(Range::of_len(*offset, data.as_ref().len() as u64));
+        }
     }
 }
 
 impl Refused {
     pub(super) fn new(services: &Services, recovered: Arc<RecoveryArea>) -> Refused {
         let (client, cached) = (Arc::clone(&services.client), Arc::clone(&services.files));
-        Refused { client, cached, recovered, files: Mutex::default() }
+        Refused { client, cached, recovered, files: Mutex::default(), lost: Mutex::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -56,6 +65,59 @@ impl Refused {
         runs: &[(u64, impl AsRef<[u8]>)],
         error: &FsError,
     ) {
+        let new = self.new_entry(ino, uid, error).await;
+        let mut files = self.files.lock();
+        let missing = files.entry(ino).or_insert_with(|| Missing::new(error));
+        missing.add(runs);
+        let saved = self.save(missing.entries.last(), new, runs);
+        self.record(ino, missing, saved);
+    }
+
+    /// Copies the buffered writes of a file to the recovery area, where they survive this process.
+    /// Returns the entry, if the file has a name. The caller has the lock on the whole file.
+    pub(super) async fn copy(&self, file: &TokenFile, error: &FsError) -> Result<Option<String>> {
+        let (uid, earlier, runs) = {
+            let state = file.state();
+            let Some(unsaved) = &state.unsaved else { return Ok(None) };
+            let earlier = unsaved.copy.clone().filter(|name| self.recovered.has(name));
+            if unsaved.is_copied && earlier.is_some() {
+                return Ok(earlier);
+            }
+            (unsaved.writer.uid, earlier, state.cache.dirty().runs())
+        };
+        let new = Box::pin(self.new_entry(file.ino, uid, error)).await;
+        let name = self.save(earlier.as_ref(), new, &runs)?;
+        if let Some(unsaved) = &mut file.state().unsaved {
+            (unsaved.copy, unsaved.is_copied) = (name.clone(), true);
+        }
+        Ok(name)
+    }
+
+    /// As [`copy`](Refused::copy), for writes that will not be committed.
+    pub(super) async fn add_buffered(&self, file: &TokenFile, error: &FsError) {
+        let saved = self.copy(file, error).await;
+        let runs = file.state().cache.dirty().runs();
+        let mut files = self.files.lock();
+        let missing = files.entry(file.ino).or_insert_with(|| Missing::new(error));
+        missing.add(&runs);
+        self.record(file.ino, missing, saved);
+    }
+
+    /// Removes the copy of writes that the server now has durably.
+    pub(super) fn remove_copy(&self, name: &str) {
+        match self.recovered.remove(name) {
+            Ok(()) => tracing::info!(entry = name, "the refused writes are committed"),
+            Err(error) => tracing::warn!(%error, "cannot remove the copy of committed writes"),
+        }
+    }
+
+    /// One line for each file whose refused data is lost.
+    pub(crate) fn lost(&self) -> Vec<String> {
+        self.lost.lock().values().cloned().collect()
+    }
+
+    /// Describes the file as it is now; `None` if it has no name.
+    async fn new_entry(&self, ino: Ino, uid: u32, error: &FsError) -> Option<Entry> {
         let attr = timeout(ATTR_WAIT, self.client.attr(ino)).await.ok().and_then(Result::ok);
         let has_name = attr.as_ref().is_none_or(|attr| attr.nlink > 0);
         let cached_size = self.cached.find(ino).map_or(0, |file| file.view().working.size());
@@ -69,22 +131,31 @@ impl Refused {
             time: self.client.clock.wall(),
         };
         let (name, dirty, local) = Default::default();
-        let new = Entry { name, meta, ino, base_ver, size, dirty, local };
-        let mut files = self.files.lock();
-        let missing = files.entry(ino).or_insert_with(|| Missing::new(error));
-        for (offset, data) in runs {
-            missing.ranges.insert(Range::of_len(*offset, data.as_ref().len() as u64));
-        }
-        if has_name {
-            let entry = match missing.entry.as_ref().map(|name| self.recovered.get(name)) {
-                Some(Ok(earlier)) => Entry { size: earlier.size.max(size), ..earlier },
-                _ => new,
-            };
-            match self.recovered.save_runs(entry, runs) {
-                Ok(name) => missing.entry = Some(name),
-                Err(error) => {
-                    tracing::error!(%ino, %error, "cannot keep refused writes; they are lost")
-                }
+        has_name.then_some(Entry { name, meta, ino, base_ver, size, dirty, local })
+    }
+
+    /// Adds to the `earlier` entry if that still exists, and otherwise to the `new` one.
+    fn save(
+        &self,
+        earlier: Option<&String>,
+        new: Option<Entry>,
+        runs: &[(u64, impl AsRef<[u8]>)],
+    ) -> Result<Option<String>> {
+        let size = new.as_ref().map_or(0, |new| new.size);
+        let earlier = earlier.and_then(|name| self.recovered.get(name).ok());
+        let entry = earlier.map(|it| Entry { size: it.size.max(size), ..it }).or(new);
+        entry.map(|entry| self.recovered.save_runs(entry, runs)).transpose()
+    }
+
+    fn record(&self, ino: Ino, missing: &mut Missing, saved: Result<Option<String>>) {
+        match saved {
+            Ok(Some(name)) if missing.entries.contains(&name) => {}
+            Ok(Some(name)) => missing.entries.push(name),
+            Ok(None) => tracing::warn!(%ino, "refused writes to a file without a name are dropped"),
+            Err(error) => {
+                let path = self.client.metadata.named(ino);
+                tracing::error!(path, %error, "cannot keep refused writes; they are lost");
+                self.lost.lock().insert(ino, format!("{path} ({error})"));
             }
         }
     }
@@ -98,11 +169,16 @@ impl Refused {
         self.files.lock().extract_if(ino..=ino, is_complete).for_each(drop);
     }
 
-    /// Fails if a file lacks data, unless the user has dropped its entry.
+    /// Fails if a file lacks data, unless the user has dropped its entries.
     pub(super) fn check(&self, ino: Ino) -> Result<()> {
-        match self.files.lock().get(&ino) {
-            Some(Missing { entry: Some(name), .. }) if !self.recovered.has(name) => Ok(()),
-            missing => missing.map_or(Ok(()), |missing| Err(missing.error.clone())),
-        }
+        let files = self.files.lock();
+        let Some(Missing { entries, error, .. }) = files.get(&ino) else { return Ok(()) };
+        let is_dropped = !entries.is_empty() && !entries.iter().any(|it| self.recovered.has(it));
+        if is_dropped { Ok(()) } else { Err(error.clone()) }
     }
+}
+
+/// Whether the server had no room for the data.
+pub(super) fn is_refusal(error: &FsError) -> bool {
+    REFUSALS.iter().any(|(code, _)| *code == error.code)
 }

@@ -4,6 +4,7 @@ use super::Tokens;
 use super::acquire::{Access, Permit};
 use super::file::{TokenFile, Unsaved};
 use super::read::CACHED_MAX;
+use super::refused::is_refusal;
 use crate::content::task::joined;
 use crate::interrupt;
 use crate::pending::queue::fences::within_request;
@@ -99,8 +100,11 @@ impl Tokens {
         state.cache.write(range.start, write.data);
         state.cache.touch(range);
         let since = state.used_at;
-        let first = || Unsaved { writer: write.creds.clone(), since, written_at, failure: None };
-        state.unsaved.get_or_insert_with(first).written_at = written_at;
+        let unsaved = state.unsaved.get_or_insert_with(|| {
+            let (failure, copy, is_copied) = Default::default();
+            Unsaved { writer: write.creds.clone(), since, written_at, failure, copy, is_copied }
+        });
+        (unsaved.written_at, unsaved.is_copied) = (written_at, false);
         if !std::mem::replace(&mut state.has_timer, true) {
             self.client.runtime.spawn(Arc::clone(self).flush_periodically(Arc::clone(file)));
         }
@@ -147,7 +151,7 @@ impl Tokens {
     }
 
     /// Commits the unsaved data of a file durably. A loss is counted instead of returned. After an
-    /// error the data stays in memory.
+    /// error the data stays in memory, and after a refusal the recovery area has a copy.
     pub(crate) async fn flush(self: &Arc<Self>, file: &Arc<TokenFile>) -> Result<()> {
         if !file.state().is_dirty() {
             return Ok(());
@@ -217,12 +221,14 @@ impl Tokens {
             match error.code {
                 // The tokens may have been reclaimed, but not the upload.
                 Code::Fenced | Code::Invalid if has_restarted => {}
-                Code::Fenced | Code::Stale => self.lose(file, &error),
+                Code::Fenced | Code::Stale => self.lose(file, &error).await,
                 _ => {
                     file.state().unsaved.iter_mut().for_each(|it| it.failure = Some(error.clone()));
-                    if !matches!(error.code, Code::NoSpace | Code::QuotaExceeded) {
+                    if !is_refusal(&error) {
                         // The commit may still be executed, so it must end before new tokens begin.
                         self.doubt(file);
+                    } else if let Err(error) = self.refused.copy(file, &error).await {
+                        tracing::warn!(ino = %file.ino, %error, "refused writes are only in memory");
                     }
                     return Err(error);
                 }
@@ -230,17 +236,23 @@ impl Tokens {
         }
         let mut state = file.state();
         state.cache.flushed();
-        state.unsaved = None;
+        let copy = state.unsaved.take().and_then(|unsaved| unsaved.copy);
         if state.is_doubtful {
             self.abandon(file, &mut state);
         }
         drop(state);
+        copy.inspect(|name| self.refused.remove_copy(name));
         self.retire_and_evict(file);
         Ok(())
     }
 
     /// Drops unsaved data that cannot be committed. The handles report that on their next call.
-    pub(super) fn lose(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
+    /// What an earlier flush has left stays in the recovery area, because no handle may remain.
+    async fn lose(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
+        let earlier = file.state().unsaved.as_ref().and_then(|unsaved| unsaved.failure.clone());
+        if let Some(earlier) = earlier {
+            return self.preserve(file, &earlier).await;
+        }
         let path = self.client.metadata.named(file.ino);
         tracing::error!(path, %error, "cannot commit buffered writes; they are lost");
         self.drop_unsaved(file);
@@ -249,13 +261,24 @@ impl Tokens {
     /// As [`lose`](Tokens::lose), but the data moves to the recovery area. The caller has the lock
     /// on the whole file.
     pub(super) async fn preserve(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
-        let unsaved = {
-            let state = file.state();
-            state.unsaved.as_ref().map(|it| (it.writer.uid, state.cache.dirty().runs()))
-        };
-        let Some((uid, runs)) = unsaved else { return };
-        Box::pin(self.refused.add(file.ino, uid, &runs, error)).await;
-        self.drop_unsaved(file);
+        if file.state().is_dirty() {
+            Box::pin(self.refused.add_buffered(file, error)).await;
+            self.drop_unsaved(file);
+        }
+    }
+
+    /// Flushes a file that is about to be emptied. Refused data would block that, so it moves to
+    /// the recovery area.
+    pub(crate) async fn prepare_rewrite(self: &Arc<Self>, ino: Ino) -> Result<()> {
+        let Some(file) = self.find(ino) else { return Ok(()) };
+        match self.flush(&file).await {
+            Err(error) if is_refusal(&error) => {
+                let _lock = file.ranges.lock_all().await;
+                self.preserve(&file, &error).await;
+                Ok(())
+            }
+            flushed => flushed,
+        }
     }
 
     /// Flushes all files for the last time. What the server refuses moves to the recovery area.
