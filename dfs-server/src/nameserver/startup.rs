@@ -4,8 +4,8 @@
 use super::catalog::Catalog;
 use super::coherence::Coherence;
 use super::coherence::changes::Changes;
-use super::committer::Setup;
 use super::committer::numbers::Numbers;
+use super::committer::{Setup, starts};
 use super::data::compact::Compactor;
 use super::data::content::FileReader;
 use super::data::references::References;
@@ -21,7 +21,7 @@ use super::namespace::history::{self, History};
 use super::namespace::lock_check::LockCheck;
 use super::namespace::mutate::Mutator;
 use super::namespace::reads::Reader;
-use super::namespace::{reservations, starts};
+use super::namespace::reservations;
 use super::op::PERSISTENT_LOCKS_USED_KEY;
 use super::session::Sessions;
 use super::session::traffic::Traffic;

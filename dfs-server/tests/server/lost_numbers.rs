@@ -13,13 +13,13 @@ async fn start(dir: &Path) -> (Process, Running) {
     (process, server)
 }
 
-/// Creates a file in a session of its own. Returns its number and the version of the start.
-async fn create(server: &Running, name: &str) -> (u64, u64) {
+/// Creates a file in a session of its own. Returns its number and the starts so far.
+async fn create(server: &Running, name: &str) -> (u64, Vec<u64>) {
     let mut client = Client::connect(server, 1).await;
     let (_control, attached) = client.try_attach().await;
     let ino = client.make(name, b"private").await.ino;
     assert_eq!(client.ask_code(CloseReq::default()).await, None);
-    (ino, attached.first_version)
+    (ino, attached.starts)
 }
 
 #[test]
@@ -34,9 +34,11 @@ fn regression_client_is_refused_while_it_has_a_number_of_any_later_start_open() 
         let (_process, server) = start(dir.path()).await;
         starts.push(create(&server, "c").await);
         let mut client = Client::connect(&server, 2).await;
-        for &(own, first_version) in &starts {
+        // Also as the client of a lost start, whose clock was ahead of all others.
+        let with_lost = starts.iter().map(|(ino, it)| (*ino, [&[u64::MAX], &it[..]].concat()));
+        for (own, seen) in with_lost.chain(starts.clone()) {
             for &(ino, _) in &starts {
-                let known = KnownInodes { first_version, highest: ino, open: vec![ino] };
+                let known = KnownInodes { starts: seen.clone(), highest: ino, open: vec![ino] };
                 let (_, attached) = client.try_attach_knowing(Some(known)).await;
                 let expected = (ino > own).then_some(Code::NotPermitted);
                 assert_eq!(code(&attached), expected, "{ino} after {own}");

@@ -245,7 +245,7 @@ impl<'a> Stream<'a> {
                 return Err(FsError::new(Code::Unavailable, text));
             }
         };
-        self.session.known.admitted(attached.first_version);
+        self.session.known.admitted(&attached.starts);
         self.settle(attached).await?;
         self.attached = true;
         self.session.answered(None);

@@ -4,6 +4,7 @@
 use dfs_core::Ino;
 use dfs_core::history::view::snapshots_dir;
 use dfs_proto::v1::KnownInodes;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Most open inodes that are reported. A rollback loses the highest.
@@ -12,8 +13,8 @@ const OPEN_MAX: usize = 65_536;
 #[derive(Default)]
 pub(crate) struct Known {
     highest: AtomicU64,
-    /// Identifies the last start of a server that has admitted this client; 0 before the first.
-    first_version: AtomicU64,
+    /// `Attached.starts` of the last server that has admitted this client.
+    starts: Mutex<Option<Vec<u64>>>,
 }
 
 /// The numbers of history and of local names are too large to have a `.snapshots` directory.
@@ -28,17 +29,17 @@ impl Known {
         }
     }
 
-    pub(super) fn admitted(&self, first_version: u64) {
-        self.first_version.store(first_version, Ordering::Relaxed);
+    pub(super) fn admitted(&self, starts: &[u64]) {
+        *self.starts.lock() = Some(starts.to_vec());
     }
 
     pub(super) fn report(&self, open: Vec<Ino>) -> Option<KnownInodes> {
-        let first_version @ 1.. = self.first_version.load(Ordering::Relaxed) else { return None };
+        let starts = self.starts.lock().clone()?;
         let mut open =
             Vec::from_iter(open.into_iter().filter(|ino| is_allocated(*ino)).map(|ino| ino.0));
         open.sort_unstable_by(|a, b| b.cmp(a));
         open.truncate(OPEN_MAX);
         let highest = open.iter().copied().fold(self.highest.load(Ordering::Relaxed), u64::max);
-        Some(KnownInodes { first_version, highest, open })
+        Some(KnownInodes { starts, highest, open })
     }
 }

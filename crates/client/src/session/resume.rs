@@ -59,6 +59,7 @@ impl Session {
         let session =
             Session::of(config, entry.mount(), &granted, Arc::new(SystemClock), Arc::default());
         session.state().attached.root_squash = entry.root_squash;
+        entry.known.iter().for_each(|known| session.known.admitted(&known.starts));
         session
     }
 
@@ -110,6 +111,7 @@ impl Session {
                 acts_as: state.acts_as.as_ref().map(convert::credentials_to),
                 root_squash: state.attached.root_squash,
                 limits: Some(state.limits),
+                known: self.known.report(Vec::new()),
             }
         });
     }
@@ -138,6 +140,8 @@ pub(crate) struct SessionEntry {
     root_squash: bool,
     #[prost(message, optional, tag = "10")]
     limits: Option<v1::Limits>,
+    #[prost(message, optional, tag = "11")]
+    known: Option<v1::KnownInodes>,
 }
 
 impl SessionEntry {

@@ -2,8 +2,7 @@
 
 use super::{Answer, NOBODY, Services, single};
 use crate::nameserver::{Message, StoresFor};
-use dfs_core::history::view::snapshots_dir;
-use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId};
+use dfs_core::{Code, FsError, Result, Seq, SessionId};
 use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::credentials_to;
 use dfs_proto::status;
@@ -121,11 +120,9 @@ impl Session for Services {
         let req = req.into_inner();
         let caller = self.caller(&req);
         self.answer("reclaim", req.identity(), async {
-            // Mounts up to aa3fa6a report their numbers only here.
-            let open = req.open.iter().filter(|ino| snapshots_dir(Ino(**ino)).is_some());
-            let highest = open.max().copied().unwrap_or(0);
+            let known = self.server.history.lost_numbers.known_from_reclaim(&req.open);
             let reply = self.server.sessions.reclaim(&caller, req)?;
-            self.admit(KnownInodes { first_version: u64::MAX, highest, open: Vec::new() }).await?;
+            self.admit(known).await?;
             Ok(reply)
         })
         .await

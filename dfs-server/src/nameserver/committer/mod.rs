@@ -21,6 +21,7 @@ pub mod numbers;
 mod recorder;
 mod recount;
 pub(super) mod serial;
+pub(super) mod starts;
 
 use super::catalog::Catalog;
 use super::op::{Op, Outcome};

@@ -2,11 +2,12 @@
 //! still have a file open under such a number, and would then reach an unrelated file.
 
 use super::browse;
-use super::starts::{self, NANOS_PER_NUMBER};
 use crate::nameserver::committer::Edit;
+use crate::nameserver::committer::starts::{self, NANOS_PER_NUMBER};
 use crate::nameserver::state::State;
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::number_names::{HOME, INO_LIMIT};
+use dfs_core::history::view::snapshots_dir;
 use dfs_core::{Ino, Result};
 use dfs_proto::v1::KnownInodes;
 use std::ops::Range;
@@ -60,11 +61,9 @@ impl LostNumbers {
     /// Skips the numbers that a mount knows from an earlier start but the metadata lacks. Fails
     /// with `NotPermitted` if it has one open that was allocated again.
     pub async fn admit(&self, known: &KnownInodes) -> Result<()> {
-        if known.first_version == self.state.first_version {
-            return Ok(());
-        }
-        let missed = starts::first_inos_after(&*self.state.store, known.first_version)?;
-        let Some((&lowest, &own)) = missed.last().zip(missed.first()) else { return Ok(()) };
+        let missed = self.state.starts.iter().take_while(|it| !known.starts.contains(&it.time));
+        let Some(lowest) = missed.last().map(|start| start.ino) else { return Ok(()) };
+        let own = self.state.starts[0].ino;
         if known.highest < lowest {
             return Ok(());
         }
@@ -89,6 +88,13 @@ impl LostNumbers {
             );
         }
         Ok(())
+    }
+
+    /// What a reclaim of these inodes tells. Mounts up to aa3fa6a report nothing else.
+    pub fn known_from_reclaim(&self, open: &[u64]) -> KnownInodes {
+        let highest = open.iter().filter(|ino| snapshots_dir(Ino(**ino)).is_some()).max();
+        let starts = self.state.starts.iter().skip(1).map(|start| start.time).collect();
+        KnownInodes { starts, highest: highest.copied().unwrap_or(0), open: Vec::new() }
     }
 
     fn limit(&self) -> Result<u64> {

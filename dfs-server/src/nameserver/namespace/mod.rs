@@ -22,6 +22,5 @@ pub(crate) mod preallocation;
 mod quota_rules;
 pub(crate) mod reads;
 pub(crate) mod reservations;
-pub(crate) mod starts;
 #[cfg(test)]
 mod tests;
