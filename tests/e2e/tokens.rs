@@ -191,6 +191,7 @@ fn tokens_of_a_stopped_client_expire_and_are_fenced() {
         for file in [&stopped, &other] {
             assert_eq!(read(file, 0, 10), b"new new");
         }
+        crate::history::sh(w, &server, "grep -rq ^aaa --include='*.data' cache-a/recovered");
     });
 }
 

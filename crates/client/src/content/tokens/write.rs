@@ -221,7 +221,10 @@ impl Tokens {
             match error.code {
                 // The tokens may have been reclaimed, but not the upload.
                 Code::Fenced | Code::Invalid if has_restarted => {}
-                Code::Fenced | Code::Stale => self.lose(file, &error).await,
+                Code::Fenced | Code::Stale => {
+                    let text = format!("the write token was lost: {error}");
+                    self.preserve(file, &FsError::new(Code::Io, text)).await
+                }
                 _ => {
                     file.state().unsaved.iter_mut().for_each(|it| it.failure = Some(error.clone()));
                     if !is_refusal(&error) {
@@ -246,20 +249,8 @@ impl Tokens {
         Ok(())
     }
 
-    /// Drops unsaved data that cannot be committed. The handles report that on their next call.
-    /// What an earlier flush has left stays in the recovery area, because no handle may remain.
-    async fn lose(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
-        let earlier = file.state().unsaved.as_ref().and_then(|unsaved| unsaved.failure.clone());
-        if let Some(earlier) = earlier {
-            return self.preserve(file, &earlier).await;
-        }
-        let path = self.client.metadata.named(file.ino);
-        tracing::error!(path, %error, "cannot commit buffered writes; they are lost");
-        self.drop_unsaved(file);
-    }
-
-    /// As [`lose`](Tokens::lose), but the data moves to the recovery area. The caller has the lock
-    /// on the whole file.
+    /// Moves unsaved data that cannot be committed to the recovery area. The handles report that on
+    /// their next call. The caller has the lock on the whole file.
     pub(super) async fn preserve(self: &Arc<Self>, file: &Arc<TokenFile>, error: &FsError) {
         if file.state().is_dirty() {
             Box::pin(self.refused.add_buffered(file, error)).await;
