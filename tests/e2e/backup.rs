@@ -148,3 +148,24 @@ fn regression_two_restores_of_one_backup_number_their_snapshots_differently() {
         sh(w, &server, "test $(sort -u numbers | wc -l) = 40");
     });
 }
+
+#[test]
+fn regression_extracted_files_admit_no_more_users_than_the_originals() {
+    let script = "
+        mkdir -p a/t/d a/shared; echo private > a/t/d/f; chmod 660 a/t/d/f; setfacl -dm u:3:rx a/t/d
+        touch a/denied; setfacl -m u:2:- a/denied
+        setfacl -dm u:2:rwx a/shared; sync a/t/d; dfs backup copy
+        dfs restore copy a/shared/t --path /t; dfs restore copy a/shared/f --path /t/d/f
+        refused 'only its owner' dfs restore copy plain/denied --path /denied
+        test $(stat -c %a plain/denied) = 600
+        getfacl -c a/t a/t/d a/t/d/f a/t/d/f > want
+        cd a/shared; getfacl -c t t/d t/d/f f | diff ../../want -";
+    world::run(LIMIT, move |w| {
+        let server = w.server();
+        let _a = w.mount(&server, "a");
+        w.left().mount(&w.subdirectory("plain"));
+        // It has no ACLs.
+        sh(w, &server, "mount -t ramfs none plain");
+        sh(w, &server, script);
+    });
+}

@@ -8,6 +8,7 @@ use crate::storage::metadata::{self, Dentry, Durability, MetaStore};
 use crate::storage::objects::{ObjectStore, Options};
 use crate::storage::{datadir, disk};
 use bytes::Bytes;
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::{ObjectName, Source};
 use dfs_core::limits::READDIR_PAGE;
@@ -16,6 +17,7 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result, xattr};
 use dfs_proto::backup::{METADATA, OBJECTS};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -82,6 +84,7 @@ pub(super) fn extract(
     let temp =
         tempfile::Builder::new().prefix("dfs-restore-").permissions(private).tempdir_in(parent);
     let mut temp = temp.map_err(cannot("create a directory in", parent))?;
+    remove_acls(temp.path()).map_err(cannot("remove the inherited ACLs of", temp.path()))?;
     // Moving a directory to another parent needs write permission on it, so it is not nested.
     let is_tree = top.kind == Kind::Directory;
     let local = if is_tree { temp.path().to_path_buf() } else { temp.path().join("file") };
@@ -209,9 +212,12 @@ impl Extraction<'_> {
             self.report(&item.source, owned.map_err(failed("set its owner")));
         }
         let xattrs = self.set_xattrs(item, attr);
+        // Without its ACL, the mode can admit users that the original did not.
+        let mask = if xattrs.is_ok() { !0 } else { !0o077 };
         self.report(&item.source, xattrs);
         if attr.kind != Kind::Symlink {
-            self.report(&item.source, set_mode(&item.local, attr).map_err(failed("set its mode")));
+            let set = set_mode(&item.local, attr, mask);
+            self.report(&item.source, set.map_err(failed("set its mode")));
         }
         let time = |time: Timestamp| Timespec { tv_sec: time.seconds, tv_nsec: time.nanos.into() };
         let times =
@@ -221,16 +227,21 @@ impl Extraction<'_> {
         file.map_or(Ok(()), |file| file.sync_all().map_err(failed("sync it")))
     }
 
+    /// Fails if the access ACL may be missing, and reports other failures.
     fn set_xattrs(&mut self, item: &Item, attr: &Attr) -> Result<()> {
         let mut xattrs = if attr.has_xattrs { self.store.xattrs(attr.ino)? } else { Vec::new() };
         // The server's own records are in no namespace.
         xattrs.retain(|(name, _)| xattr::namespace(name).is_ok());
         // An ACL may take away the write permission that the others need.
-        xattrs.sort_by_key(|(name, _)| matches!(xattr::namespace(name), Ok(xattr::Namespace::Acl)));
+        xattrs.sort_by_key(|(name, _)| name[..] == *ACL_ACCESS);
         for (name, value) in xattrs {
             let set = rustix::fs::lsetxattr(&item.local, &name[..], &value, XattrFlags::empty());
+            let set = set.map_err(io::Error::from);
+            if name[..] == *ACL_ACCESS {
+                return set.map_err(failed("set its ACL, so only its owner has access"));
+            }
             let attempt = format!("set the attribute {}", name.escape_ascii());
-            self.report(&item.source, set.map_err(io::Error::from).map_err(failed(&attempt)));
+            self.report(&item.source, set.map_err(failed(&attempt)));
         }
         Ok(())
     }
@@ -288,9 +299,20 @@ fn create_special(local: &Path, attr: &Attr) -> io::Result<()> {
     Ok(rustix::fs::mknodat(CWD, local, kind, Mode::RUSR | Mode::WUSR, attr.rdev.into())?)
 }
 
+/// An inherited ACL would admit other users to the restored files than the originals did.
+fn remove_acls(dir: &Path) -> io::Result<()> {
+    for name in [ACL_DEFAULT, ACL_ACCESS] {
+        match rustix::fs::lremovexattr(dir, name) {
+            Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
 /// A set-ID bit is restored only together with the owner or group that it refers to.
-fn set_mode(local: &Path, attr: &Attr) -> io::Result<()> {
-    let (found, mut mode) = (fs::symlink_metadata(local)?, attr.mode);
+fn set_mode(local: &Path, attr: &Attr, mask: u32) -> io::Result<()> {
+    let (found, mut mode) = (fs::symlink_metadata(local)?, attr.mode & mask);
     if found.uid() != attr.uid {
         mode &= !SET_UID;
     }
