@@ -178,7 +178,7 @@ fn tokens_of_a_stopped_client_expire_and_are_fenced() {
         let (a, b) = (strict(w, &server, "a", "on"), strict(w, &server, "b", "off"));
         let (stopped, other) = (open(&a), open(&b));
         other.write_all_at(b"old old", 0).unwrap();
-        let reader = File::open(a.at("f")).unwrap();
+        let (reader, second) = (File::open(a.at("f")).unwrap(), open(&a));
         assert_eq!(read(&reader, 4, 3), b"old");
         stopped.write_all_at(b"aaa", 0).unwrap();
         a.daemon().stop();
@@ -188,7 +188,10 @@ fn tokens_of_a_stopped_client_expire_and_are_fenced() {
         // The close of an inherited descriptor must not consume the error.
         drop(stopped.try_clone().unwrap());
         assert_eq!(stopped.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
-        for file in [&stopped, &other] {
+        // Nor must a read.
+        assert_eq!(second.read_at(&mut [0], 0).unwrap_err().raw_os_error(), Some(libc::EIO));
+        assert_eq!(second.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
+        for file in [&stopped, &second, &other] {
             assert_eq!(read(file, 0, 10), b"new new");
         }
         crate::history::sh(w, &server, "grep -rq ^aaa --include='*.data' cache-a/recovered");

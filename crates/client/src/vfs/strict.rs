@@ -34,6 +34,8 @@ struct Handle {
     file: Arc<TokenFile>,
     /// The losses of the file that predate this handle or that it has reported.
     reported: AtomicU64,
+    /// Those that predate it or that its `fsync` has reported.
+    synced: AtomicU64,
 }
 
 impl Handles {
@@ -48,19 +50,39 @@ impl Handles {
 }
 
 impl Handle {
+    fn new(
+        ino: Ino,
+        creds: Credentials,
+        flags: OpenFlags,
+        options: StrictOptions,
+        file: Arc<TokenFile>,
+    ) -> Arc<Handle> {
+        let [reported, synced] = [file.losses(); 2].map(AtomicU64::new);
+        Arc::new(Handle { ino, creds, flags, options, file, reported, synced })
+    }
+
     /// Fails once for each loss of buffered writes, if this handle can write.
     fn check_losses(&self) -> Result<()> {
+        self.report_losses(&self.reported)
+    }
+
+    /// As [`check_losses`](Handle::check_losses), even if a read or write has reported the loss.
+    fn check_losses_at_sync(&self) -> Result<()> {
+        self.check_losses().and(self.report_losses(&self.synced))
+    }
+
+    fn report_losses(&self, seen: &AtomicU64) -> Result<()> {
         let losses = self.file.losses();
-        match self.reported.fetch_max(losses, Ordering::Relaxed) < losses && self.flags.write {
+        match seen.fetch_max(losses, Ordering::Relaxed) < losses && self.flags.write {
             true => Err(tokens::lost(self.ino)),
             false => Ok(()),
         }
     }
 
-    /// As [`check_losses`](Handle::check_losses), but the loss will be reported again. A child
-    /// process closes its copy of the descriptor and ignores the result.
+    /// Fails until `fsync` has reported the loss, because a child process closes its copy of the
+    /// descriptor and ignores the result.
     fn check_losses_at_close(&self) -> Result<()> {
-        match self.reported.load(Ordering::Relaxed) < self.file.losses() {
+        match self.synced.load(Ordering::Relaxed) < self.file.losses() {
             true => Err(tokens::lost(self.ino)),
             false => Ok(()),
         }
@@ -141,8 +163,7 @@ impl Vfs {
             OpenFlags { read, execute, direct: true, strict: true, ..OpenFlags::default() };
         let opened = self.content.open(creds, ino, anchor).await?;
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
-        let reported = file.losses().into();
-        let handle = Arc::new(Handle { ino, creds: creds.clone(), flags, options, file, reported });
+        let handle = Handle::new(ino, creds.clone(), flags, options, file);
         self.strict.open.write().insert(opened.fh, handle);
         self.client.table().set_strict(opened.fh, flags);
         if flags.truncate
@@ -163,8 +184,7 @@ impl Vfs {
     pub(super) fn restore_strict(&self, fh: u64, ino: Ino, creds: Credentials, flags: OpenFlags) {
         let (file, options) = (self.content.tokens.open(ino, false), StrictOptions::default());
         file.record_pages();
-        let handle = Handle { ino, creds, flags, options, reported: file.losses().into(), file };
-        self.strict.open.write().insert(fh, Arc::new(handle));
+        self.strict.open.write().insert(fh, Handle::new(ino, creds, flags, options, file));
     }
 
     /// Removes a closed handle, if it is in strict mode.
@@ -263,7 +283,7 @@ impl Vfs {
         let handle = self.strict.get(fh)?;
         let synced = async {
             self.content.tokens.flush(&handle.file).await?;
-            handle.check_losses()?;
+            handle.check_losses_at_sync()?;
             self.client.flush().await
         };
         Some(synced.await)
