@@ -34,7 +34,7 @@ fn regression_client_is_refused_while_it_has_a_number_of_any_later_start_open() 
         let (_process, server) = start(dir.path()).await;
         starts.push(create(&server, "c").await);
         let mut client = Client::connect(&server, 2).await;
-        // Also as the client of a lost start, whose clock was ahead of all others.
+        // Also as the client of a lost start.
         let with_lost = starts.iter().map(|(ino, it)| (*ino, [&[u64::MAX], &it[..]].concat()));
         for (own, seen) in with_lost.chain(starts.clone()) {
             for &(ino, _) in &starts {

@@ -11,6 +11,8 @@ use dfs_core::time::Timestamp;
 
 /// The name of the number of recorded starts.
 const COUNT: &str = "starts";
+/// The name of the time of the last start, in nanoseconds.
+const TIME: &str = "start_time";
 /// The records of older starts are overwritten.
 const KEPT: u64 = 64;
 /// A skip grows by one number for each of these nanoseconds.
@@ -24,22 +26,22 @@ const LIMIT_MAX: u64 = 1 << 39;
 
 /// The record of one start.
 pub(crate) struct Start {
-    /// In nanoseconds. It identifies the start, but does not order it.
-    pub time: u64,
+    /// Random, because the clock may be reverted with the disk.
+    pub id: u64,
     /// Earlier starts have allocated only lower inode numbers.
     pub ino: u64,
 }
 
 fn names(index: u64) -> [String; 2] {
-    ["time", "ino"].map(|field| format!("start.{}.{field}", index % KEPT))
+    ["id", "ino"].map(|field| format!("start.{}.{field}", index % KEPT))
 }
 
 /// Reads the last starts.
 pub(crate) fn newest_first(store: &dyn Read) -> Result<impl Iterator<Item = Result<Start>>> {
     let count = store.number(COUNT)?.unwrap_or(0);
     let read = |index| {
-        let [time, ino] = names(index).map(|name| store.number(&name));
-        Ok(time?.zip(ino?).map(|(time, ino)| Start { time, ino }))
+        let [id, ino] = names(index).map(|name| store.number(&name));
+        Ok(id?.zip(ino?).map(|(id, ino)| Start { id, ino }))
     };
     Ok((count.saturating_sub(KEPT)..count).rev().map(read).map_while(Result::transpose))
 }
@@ -48,16 +50,16 @@ pub(crate) fn newest_first(store: &dyn Read) -> Result<impl Iterator<Item = Resu
 pub(crate) fn record(store: &dyn Read, now: Timestamp, batch: &mut Batch) -> Result<()> {
     let (time, stored) = (now.as_nanos() as u64, Numbers::load(store, now)?.next_ino());
     let ino = batch.numbers.get(INO_LIMIT).copied().unwrap_or(stored.0);
-    if let Some(previous) = newest_first(store)?.next() {
+    if let Some(previous) = store.number(TIME)? {
         // A clock that was set back counts as a long time.
-        let first = ino + gap(time.wrapping_sub(previous?.time));
+        let first = ino + gap(time.wrapping_sub(previous));
         batch.numbers.extend(may_skip_to(first).then(|| (INO_LIMIT.into(), first)));
     }
     // The clients of an earlier release know no start, but have missed none before this one.
     let is_upgrade = batch.numbers.contains_key(UPGRADE_EPOCH);
     let index = store.number(COUNT)?.filter(|_| !is_upgrade).unwrap_or(0);
-    batch.numbers.extend(names(index).into_iter().map(Into::into).zip([time, ino]));
-    batch.numbers.insert(COUNT.into(), index + 1);
+    batch.numbers.extend(names(index).into_iter().map(Into::into).zip([rand::random(), ino]));
+    batch.numbers.extend([(COUNT.into(), index + 1), (TIME.into(), time)]);
     Ok(())
 }
 
@@ -106,12 +108,18 @@ mod tests {
     #[test]
     fn only_the_last_starts_since_an_earlier_release_are_kept() {
         let store = started(1..=100);
-        let seconds = |start: Result<Start>| start.unwrap().time / 1_000_000_000;
-        let kept = || Vec::from_iter(newest_first(&store).unwrap().map(seconds));
-        assert_eq!(kept(), Vec::from_iter((37..=100).rev()));
+        let skips = |start: Result<Start>| start.unwrap().ino / 15_625;
+        let kept = || Vec::from_iter(newest_first(&store).unwrap().map(skips));
+        assert_eq!(kept(), Vec::from_iter((35..99).rev()));
         let mut batch = Batch { numbers: [(UPGRADE_EPOCH.into(), 1)].into(), ..Batch::default() };
         record(&store, Timestamp { seconds: 200, nanos: 0 }, &mut batch).unwrap();
         store.commit(0, dfs_core::Seq(1), &batch, Durability::Strict).unwrap();
-        assert_eq!(kept(), [200]);
+        assert_eq!(kept(), [99]);
+    }
+
+    #[test]
+    fn starts_at_the_same_time_differ() {
+        let id = || newest_first(&started([100])).unwrap().next().unwrap().unwrap().id;
+        assert_ne!(id(), id());
     }
 }

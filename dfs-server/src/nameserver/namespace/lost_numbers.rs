@@ -61,7 +61,7 @@ impl LostNumbers {
     /// Skips the numbers that a mount knows from an earlier start but the metadata lacks. Fails
     /// with `NotPermitted` if it has one open that was allocated again.
     pub async fn admit(&self, known: &KnownInodes) -> Result<()> {
-        let missed = self.state.starts.iter().take_while(|it| !known.starts.contains(&it.time));
+        let missed = self.state.starts.iter().take_while(|it| !known.starts.contains(&it.id));
         let Some(lowest) = missed.last().map(|start| start.ino) else { return Ok(()) };
         let own = self.state.starts[0].ino;
         if known.highest < lowest {
@@ -93,7 +93,7 @@ impl LostNumbers {
     /// What a reclaim of these inodes tells. Mounts up to aa3fa6a report nothing else.
     pub fn known_from_reclaim(&self, open: &[u64]) -> KnownInodes {
         let highest = open.iter().filter(|ino| snapshots_dir(Ino(**ino)).is_some()).max();
-        let starts = self.state.starts.iter().skip(1).map(|start| start.time).collect();
+        let starts = self.state.starts.iter().skip(1).map(|start| start.id).collect();
         KnownInodes { starts, highest: highest.copied().unwrap_or(0), open: Vec::new() }
     }
 
