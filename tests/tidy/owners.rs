@@ -145,6 +145,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/bucket/src/keys.rs",
             "crates/storage/src/metadata/postgres/write.rs",
             "crates/storage/src/metadata/sqlite/open.rs",
+            "dfs-server/src/nameserver/committer/starts.rs",
             "dfs-server/src/paths/timed_locks.rs",
             "dfs-server/src/api/http/archive/selections.rs",
             "dfs-server/src/auth/mod.rs",
