@@ -194,7 +194,11 @@ fn tokens_of_a_stopped_client_expire_and_are_fenced() {
         for file in [&stopped, &second, &other] {
             assert_eq!(read(file, 0, 10), b"new new");
         }
-        crate::history::sh(w, &server, "grep -rq ^aaa --include='*.data' cache-a/recovered");
+        let recover = "
+            entry=$(basename cache-a/recovered/*.txt .txt)
+            refused 'has changed' dfs recovered apply --cache cache-a $entry
+            dfs recovered apply --force --cache cache-a $entry; grep -qx 'aaa new' b/f";
+        crate::history::sh(w, &server, recover);
     });
 }
 

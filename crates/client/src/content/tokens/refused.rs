@@ -122,6 +122,8 @@ impl Refused {
         let has_name = attr.as_ref().is_none_or(|attr| attr.nlink > 0);
         let cached_size = self.cached.find(ino).map_or(0, |file| file.view().working.size());
         let (base_ver, size) = attr.map_or((0, cached_size), |attr| (attr.content_ver, attr.size));
+        // Otherwise the token may be lost, and this version may have newer writes to its range.
+        let base_ver = if is_refusal(error) { base_ver } else { 0 };
         // The next mount recognizes the refusal by this ending.
         let ending = REFUSALS.iter().find(|(code, _)| *code == error.code).map_or("", |it| it.1);
         let meta = Meta {
