@@ -210,6 +210,9 @@ impl Extraction<'_> {
         if disk::own_user() == 0 {
             let owned = std::os::unix::fs::lchown(&item.local, Some(attr.uid), Some(attr.gid));
             self.report(&item.source, owned.map_err(failed("set its owner")));
+        } else {
+            // Only a member of the group may do this. `set_mode` handles a failure.
+            let _ = std::os::unix::fs::lchown(&item.local, None, Some(attr.gid));
         }
         let xattrs = self.set_xattrs(item, attr);
         // Without its ACL, the mode can admit users that the original did not.
@@ -310,14 +313,17 @@ fn remove_acls(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A set-ID bit is restored only together with the owner or group that it refers to.
+/// A set-ID bit is restored only together with the owner or group that it refers to. With another
+/// group, users get only what both the members of the original one and all others had.
 fn set_mode(local: &Path, attr: &Attr, mask: u32) -> io::Result<()> {
     let (found, mut mode) = (fs::symlink_metadata(local)?, attr.mode & mask);
     if found.uid() != attr.uid {
         mode &= !SET_UID;
     }
     if found.gid() != attr.gid {
-        mode &= !SET_GID;
+        let has_acl = rustix::fs::lgetxattr(local, ACL_ACCESS, &mut [0u8; 0]).is_ok();
+        let common = if has_acl { 0 } else { mode & (mode >> 3) & 0o7 };
+        mode = mode & !(SET_GID | 0o077) | (common << 3) | common;
     }
     fs::set_permissions(local, Permissions::from_mode(mode))
 }
