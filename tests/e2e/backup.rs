@@ -174,10 +174,10 @@ fn regression_extracted_files_admit_no_more_users_than_the_originals() {
 fn regression_extraction_by_a_user_gives_no_access_to_another_group() {
     let script = r#"
         mkdir a/t own; (cd a/t; touch 1 2 3 4 5; chmod 660 1 2; chmod 664 3 5; chmod 604 4
-            chgrp 5 1; setfacl -m g::-,u:3:r 5; sync .)
+            chgrp 5 1; setfacl -m g::-,u:3:r 5; mkdir 6; setfacl -dm g::rwx 6; sync .)
         dfs backup own/copy; cp $(which dfs dfs-server) own; chown -R 1 own; cd own
         TMPDIR=$PWD setpriv --reuid 1 --regid 2 --groups 5 ./dfs restore copy t --path /t
-        test "$(stat -c %g:%a t/? | xargs)" = '5:660 2:600 2:644 2:600 2:600'"#;
+        test "$(stat -c %g:%a t/? | xargs)" = '5:660 2:600 2:644 2:600 2:600 2:700'"#;
     world::run(LIMIT, move |w| {
         let server = w.server();
         let _a = w.mount(&server, "a");

@@ -321,8 +321,8 @@ fn set_mode(local: &Path, attr: &Attr, mask: u32) -> io::Result<()> {
         mode &= !SET_UID;
     }
     if found.gid() != attr.gid {
-        let has_acl = rustix::fs::lgetxattr(local, ACL_ACCESS, &mut [0u8; 0]).is_ok();
-        let common = if has_acl { 0 } else { mode & (mode >> 3) & 0o7 };
+        let has = |name: &[u8]| rustix::fs::lgetxattr(local, name, &mut [0u8; 0]).is_ok();
+        let common = if has(ACL_ACCESS) || has(ACL_DEFAULT) { 0 } else { mode & (mode >> 3) & 0o7 };
         mode = mode & !(SET_GID | 0o077) | (common << 3) | common;
     }
     fs::set_permissions(local, Permissions::from_mode(mode))
