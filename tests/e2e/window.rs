@@ -7,7 +7,7 @@ use dfs_tests::budget::{self, Calls};
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
-use dfs_tests::{sys, wait, world};
+use dfs_tests::{realtime, sys, wait, world};
 use nix::libc::{O_RDONLY, O_WRONLY};
 use rand::Rng;
 use std::fs::{self, File};
@@ -37,6 +37,8 @@ fn object_bytes(server: &Server, op: &str) -> usize {
 /// Once the link is measured, a new file of this length costs one request.
 fn assert_one_request_per_file(len: usize) {
     world::run(LIMIT, move |w| {
+        // The measured rate includes the server's flushes, and the data must take at most 250 ms.
+        realtime::keep_in_memory(w);
         let (server, a, b) = w.two_mounts();
         draw_numbers(&server, &a);
         let (data, name) = (random(w, len), |n: u64| format!("drawing/{n}"));
