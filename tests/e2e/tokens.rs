@@ -203,6 +203,31 @@ fn tokens_of_a_stopped_client_expire_and_are_fenced() {
 }
 
 #[test]
+fn regression_file_that_lost_its_token_replaces_no_other_after_a_remount() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let (mut a, b) = (strict(w, &server, "a", "on"), strict(w, &server, "b", "off"));
+        fs::write(b.at("good"), "complete").unwrap();
+        let (stopped, other) = (open(&a), open(&b));
+        stopped.write_all_at(b"new version", 0).unwrap();
+        a.daemon().stop();
+        assert_eq!(read(&other, 0, 20), b"");
+        a.daemon().resume();
+        assert_eq!(stopped.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
+        drop((stopped, other));
+        a.kill_and_detach();
+        a.again();
+        let script = "
+            refused 'Input/output error' mv a/f a/good; grep -qx complete b/good
+            entry=$(basename cache-a/recovered/*.txt .txt)
+            dfs recovered apply --force --cache cache-a $entry
+            dfs recovered drop --cache cache-a $entry
+            mv a/f a/good; grep -qx 'new version' b/good";
+        crate::history::sh(w, &server, script);
+    });
+}
+
+#[test]
 fn write_back_is_kept_and_reported_while_the_disk_is_full() {
     world::run(LIMIT, |w| {
         let disk = w.small_disk("disk", 48);

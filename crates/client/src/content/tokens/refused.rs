@@ -5,7 +5,7 @@ use super::file::TokenFile;
 use crate::client::Client;
 use crate::content::file::table::FileTable;
 use crate::content::services::Services;
-use crate::recovered::{Entry, Meta, REFUSALS, RecoveryArea};
+use crate::recovered::{Entry, Meta, REFUSALS, RecoveryArea, STRICT_FAILURE};
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{FsError, Ino, Result};
 use parking_lot::Mutex;
@@ -129,7 +129,7 @@ impl Refused {
         let meta = Meta {
             path: self.client.metadata.last_path(ino),
             uid,
-            reason: format!("a write in strict mode failed: {error}{ending}"),
+            reason: format!("{STRICT_FAILURE}: {error}{ending}"),
             time: self.client.clock.wall(),
         };
         let (name, dirty, local) = Default::default();
