@@ -321,8 +321,12 @@ fn set_mode(local: &Path, attr: &Attr, mask: u32) -> io::Result<()> {
         mode &= !SET_UID;
     }
     if found.gid() != attr.gid {
-        let has = |name: &[u8]| rustix::fs::lgetxattr(local, name, &mut [0u8; 0]).is_ok();
-        let common = if has(ACL_ACCESS) || has(ACL_DEFAULT) { 0 } else { mode & (mode >> 3) & 0o7 };
+        let lacks = |name: &[u8]| {
+            let found = rustix::fs::lgetxattr(local, name, &mut [0u8; 0]);
+            matches!(found, Err(Errno::NODATA | Errno::NOTSUP))
+        };
+        let is_plain = lacks(ACL_ACCESS) && lacks(ACL_DEFAULT);
+        let common = if is_plain { mode & (mode >> 3) & 0o7 } else { 0 };
         mode = mode & !(SET_GID | 0o077) | (common << 3) | common;
     }
     fs::set_permissions(local, Permissions::from_mode(mode))
