@@ -130,6 +130,28 @@ fn regression_rolled_back_server_does_not_reuse_the_numbers_of_an_absent_mount()
 }
 
 #[test]
+fn regression_working_directory_does_not_become_another_with_its_number() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        sh(w, &server, "dfs mkdir /lost");
+        let relay = Relay::to(server.address());
+        let a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
+        // Like a working directory, it is not open on the mount.
+        let lost = dfs_tests::sys::open(&a.at("lost"), nix::libc::O_PATH).unwrap();
+        let name = format!("/proc/self/fd/{}/f", std::os::fd::AsRawFd::as_raw_fd(&lost));
+        relay.cut();
+        server.stop();
+        // Only a new file system is certain to repeat a number.
+        sh(w, &server, "rm -r data");
+        server.start();
+        sh(w, &server, "echo private > new; dfs mkdir /other; dfs put new /other/f");
+        relay.silence();
+        assert_eq!(std::fs::remove_file(name).unwrap_err().raw_os_error(), Some(nix::libc::EPERM));
+        sh(w, &server, "eventually grep -q 'has reused' fuse-a.log; dfs cat /other/f | cmp new");
+    });
+}
+
+#[test]
 fn regression_two_restores_of_one_backup_number_their_snapshots_differently() {
     world::run(LIMIT, |w| {
         let server = w.server();

@@ -171,7 +171,10 @@ impl Driver {
         let table = self.vfs.client().table();
         let for_successor = || Arc::new(KnownNames::new(self.vfs.root(), table.clone(), false));
         let known = events.as_ref().map(|events| events.known.clone());
-        Driver { known: known.or_else(|| table.is_enabled().then(for_successor)), events, ..self }
+        let known = known.or_else(|| table.is_enabled().then(for_successor));
+        let driver = Driver { known, events, ..self };
+        driver.vfs.track_directories(driver.known_directories().into_iter().map(|(_, ino)| ino));
+        driver
     }
 
     /// The directories that the kernel has, if they are tracked.

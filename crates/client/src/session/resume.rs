@@ -111,7 +111,7 @@ impl Session {
                 acts_as: state.acts_as.as_ref().map(convert::credentials_to),
                 root_squash: state.attached.root_squash,
                 limits: Some(state.limits),
-                known: self.known.report(Vec::new()),
+                known: self.known.summary(),
             }
         });
     }

@@ -215,7 +215,14 @@ impl Vfs {
     pub fn forget(&self, ino: Ino, n: u64) {
         if n > 0 {
             self.client.metadata.demote(ino);
+            self.client.session.known.forget(ino);
         }
+    }
+
+    /// From now on, every directory counts as in use until [`forget`](Vfs::forget) (PROTOCOL 6.8).
+    #[doc(hidden)]
+    pub fn track_directories(&self, in_kernel: impl Iterator<Item = Ino>) {
+        self.client.session.known.track_directories(in_kernel.chain([self.root()]));
     }
 
     /// The target of a symbolic link. Errors: `Invalid` for any other file type.
