@@ -235,8 +235,8 @@ fn first_commit(
     batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
     batch.numbers.insert(RECORDS_LOOKUPS.into(), 1);
     super::takeover::record(store, epoch, is_new, &mut batch)?;
-    starts::record(store, now, &mut batch)?;
     let first = seq.lock().expect("no panic under this lock").next();
+    starts::record(store, now, first, &mut batch)?;
     let position = history::begin((now.as_nanos() as u64).max(1), first, &mut batch);
     store.commit(epoch, first, &batch, Durability::Strict)?;
     Ok((position, counted))

@@ -115,6 +115,10 @@ pub trait MetaStore: Read + Send + Sync {
     /// Raises the leader epoch durably and returns the new one; every later commit with an older
     /// epoch fails with `StaleLeader`.
     fn raise_epoch(&self) -> Result<u16>;
+    /// The sequence number of the last commit, if the store records it.
+    fn last_seq(&self) -> Result<Option<Seq>> {
+        Ok(None)
+    }
     /// Reads the state that a new leader needs.
     fn recover(&self) -> Result<Recovered>;
     /// The current number of inodes. Cheap, because every commit maintains it.

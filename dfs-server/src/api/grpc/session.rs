@@ -16,6 +16,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// The timeout for the `Attach` message of a control stream.
 const ATTACH_WITHIN: Duration = Duration::from_secs(10);
+/// Another part of a reclaim may follow one with this many open inodes.
+const RECLAIM_PART: usize = 4096;
 
 impl Services {
     /// Reads the first message of a control stream.
@@ -28,20 +30,13 @@ impl Services {
         }
     }
 
-    /// Runs in its own task, because a skip must be recorded even if the client disconnects.
-    async fn admit(&self, known: KnownInodes) -> Result<()> {
-        let server = self.server.clone();
-        let admitted = tokio::spawn(async move { server.history.lost_numbers.admit(&known).await });
-        let Ok(admitted) = admitted.await else { fail!(Unavailable, "the server is stopping") };
-        admitted
-    }
-
     async fn attach(&self, attach: &mut Attach) -> Result<(u64, mpsc::Receiver<Message>)> {
         if !self.peer.has_session(&self.server, SessionId(attach.sid)) {
             fail!(SessionExpired, "session {} does not belong to {}", attach.sid, self.peer.name());
         }
         if let Some(known) = attach.known.take() {
-            self.admit(known).await?;
+            let (history, sid) = (self.server.history.clone(), SessionId(attach.sid));
+            detached(async move { history.returning.admit(sid, &known).await }).await?;
         }
         self.peer.limit(&mut attach.features);
         let stores = match (&self.security, self.peer.at_stores()) {
@@ -73,6 +68,14 @@ impl Services {
     }
 }
 
+/// Runs a check in its own task, because a skip must be recorded even if the client disconnects.
+async fn detached(check: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+    let Ok(checked) = tokio::spawn(check).await else {
+        fail!(Unavailable, "the server is stopping")
+    };
+    checked
+}
+
 fn no_attach() -> Status {
     status::malformed(&FsError::new(Code::Invalid, "a control stream must begin with Attach"))
 }
@@ -102,14 +105,17 @@ impl Session for Services {
         self.metrics.rpc("control");
         let mut stream = req.into_inner();
         let mut attach = self.first(&mut stream).await?;
-        let queue = match self.attach(&mut attach).await {
+        let attached = match self.server.history.returning.request_reclaim(&attach) {
+            Some(request) if self.peer.is_known().is_ok() => Err(request),
+            _ => self.attach(&mut attach).await.map_err(|error| Attached::refuse(&error)),
+        };
+        let queue = match attached {
             Ok((number, queue)) => {
                 tokio::spawn(self.clone().listen(attach, number, stream));
                 queue
             }
-            Err(error) => {
-                let kind = from_server::Kind::Attached(Attached::refuse(&error));
-                single(FromServer { kind: Some(kind), push: 0 })
+            Err(reply) => {
+                single(FromServer { kind: Some(from_server::Kind::Attached(reply)), push: 0 })
             }
         };
         let ok: fn(Message) -> Result<FromServer, Status> = Ok;
@@ -120,17 +126,26 @@ impl Session for Services {
         let req = req.into_inner();
         let caller = self.caller(&req);
         self.answer("reclaim", req.identity(), async {
-            let known = self.server.history.lost_numbers.known_from_reclaim(&req.open);
-            let reply = self.server.sessions.reclaim(&caller, req)?;
-            self.admit(known).await?;
-            Ok(reply)
+            self.peer.is_known()?;
+            // `caller` has no session if that has ended.
+            let (sid, open) = (SessionId(req.caller().sid), req.open.clone());
+            let (history, returning) =
+                (self.server.history.clone(), &self.server.history.returning);
+            detached(async move { history.returning.check_reclaim(sid, &open).await }).await?;
+            if req.open.len() == RECLAIM_PART && req.leader_epoch == 0 && returning.is_late(sid) {
+                return Ok(ReclaimRep::default());
+            }
+            returning.reclaimed(caller.sid);
+            self.server.sessions.reclaim(&caller, req)
         })
         .await
     }
 
     async fn reclaim_done(&self, req: Request<ReclaimDoneReq>) -> Answer<ReclaimDoneRep> {
         self.serve("reclaim_done", req, |req| async move {
-            self.server.sessions.reclaim_done(&self.caller(&req), req.leader_epoch)?;
+            let caller = self.caller(&req);
+            self.server.history.returning.reclaimed(caller.sid);
+            self.server.sessions.reclaim_done(&caller, req.leader_epoch)?;
             Ok(ReclaimDoneRep::default())
         })
         .await

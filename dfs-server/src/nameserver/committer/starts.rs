@@ -4,68 +4,103 @@
 //! have been allocated since the previous one.
 
 use super::numbers::Numbers;
-use crate::storage::metadata::number_names::{INO_LIMIT, UPGRADE_EPOCH};
-use crate::storage::metadata::{Batch, Read};
-use dfs_core::Result;
+use crate::storage::metadata::number_names::INO_LIMIT;
+use crate::storage::metadata::{Batch, MetaStore, Read};
 use dfs_core::time::Timestamp;
+use dfs_core::{Result, Seq};
 
 /// The name of the number of recorded starts.
 const COUNT: &str = "starts";
 /// The name of the time of the last start, in nanoseconds.
 const TIME: &str = "start_time";
-/// The records of older starts are overwritten.
-const KEPT: u64 = 64;
+/// Clients are told the IDs of this many starts.
+const ANNOUNCED: usize = 64;
 /// A skip grows by one number for each of these nanoseconds.
-pub(crate) const NANOS_PER_NUMBER: u64 = 64_000;
-/// A skip that has reached this size varies with the clock, by up to [`GAP_SPREAD`]. More than
-/// 1,000 of them still leave 32-bit numbers.
+const NANOS_PER_NUMBER: u64 = 64_000;
+/// A skip that has reached this size has a random part below [`GAP_SPREAD`]. More than 1,000 of
+/// them still leave 32-bit numbers.
 const GAP: u64 = 1 << 20;
 const GAP_SPREAD: u64 = 1 << 22;
 /// Nothing is skipped above this, because history needs numbers of at most 40 bits.
 const LIMIT_MAX: u64 = 1 << 39;
 
 /// The record of one start.
+#[derive(Clone, Copy)]
 pub(crate) struct Start {
     /// Random, because the clock may be reverted with the disk.
     pub id: u64,
     /// Earlier starts have allocated only lower inode numbers.
     pub ino: u64,
+    /// Its first commit.
+    pub seq: Seq,
+    /// The last commit before it.
+    pub after: Seq,
 }
 
-fn names(index: u64) -> [String; 2] {
-    ["id", "ino"].map(|field| format!("start.{}.{field}", index % KEPT))
+impl Start {
+    /// Whether a release that records no starts has served between `previous` and this start.
+    pub fn is_upgrade_after(&self, previous: &Start) -> bool {
+        self.after.epoch() != previous.seq.epoch()
+    }
 }
 
-/// Reads the last starts.
+/// What a running server keeps of the records.
+pub(crate) struct RecentStarts {
+    pub own: Start,
+    /// Newest first.
+    pub ids: Vec<u64>,
+}
+
+impl RecentStarts {
+    pub fn load(store: &dyn Read) -> Result<RecentStarts> {
+        let Some(own) = newest_first(store)?.next().transpose()? else {
+            fail!(Io, "the metadata lacks the record of this start");
+        };
+        let id = |index| store.number(&names(index)[0]).transpose();
+        let ids = indexes(store)?.take(ANNOUNCED).map_while(id).collect::<Result<_>>()?;
+        Ok(RecentStarts { own, ids })
+    }
+}
+
+fn names(index: u64) -> [String; 4] {
+    ["id", "ino", "seq", "after"].map(|field| format!("start.{index}.{field}"))
+}
+
+fn indexes(store: &dyn Read) -> Result<impl Iterator<Item = u64>> {
+    Ok((0..store.number(COUNT)?.unwrap_or(0)).rev())
+}
+
+/// Reads the starts on demand.
 pub(crate) fn newest_first(store: &dyn Read) -> Result<impl Iterator<Item = Result<Start>>> {
-    let count = store.number(COUNT)?.unwrap_or(0);
     let read = |index| {
-        let [id, ino] = names(index).map(|name| store.number(&name));
-        Ok(id?.zip(ino?).map(|(id, ino)| Start { id, ino }))
+        let [id, ino, seq, after] = names(index).map(|name| store.number(&name));
+        let fields = id?.zip(ino?).zip(seq?.map(Seq).zip(after?.map(Seq)));
+        Ok(fields.map(|((id, ino), (seq, after))| Start { id, ino, seq, after }))
     };
-    Ok((count.saturating_sub(KEPT)..count).rev().map(read).map_while(Result::transpose))
+    Ok(indexes(store)?.map(read).map_while(Result::transpose))
 }
 
-/// Records this start in its first batch, after `takeover::record`, and skips numbers.
-pub(crate) fn record(store: &dyn Read, now: Timestamp, batch: &mut Batch) -> Result<()> {
+/// Records this start in its first batch `seq`, after `takeover::record`, and skips numbers.
+pub(crate) fn record(
+    store: &dyn MetaStore,
+    now: Timestamp,
+    seq: Seq,
+    batch: &mut Batch,
+) -> Result<()> {
     let (time, stored) = (now.as_nanos() as u64, Numbers::load(store, now)?.next_ino());
-    let ino = batch.numbers.get(INO_LIMIT).copied().unwrap_or(stored.0);
+    let (id, ino) = (rand::random(), batch.numbers.get(INO_LIMIT).copied().unwrap_or(stored.0));
     if let Some(previous) = store.number(TIME)? {
         // A clock that was set back counts as a long time.
-        let first = ino + gap(time.wrapping_sub(previous));
+        let possible = time.wrapping_sub(previous) / NANOS_PER_NUMBER;
+        let first = ino + if possible < GAP { possible } else { GAP + id % GAP_SPREAD };
         batch.numbers.extend(may_skip_to(first).then(|| (INO_LIMIT.into(), first)));
     }
-    // The clients of an earlier release know no start, but have missed none before this one.
-    let is_upgrade = batch.numbers.contains_key(UPGRADE_EPOCH);
-    let index = store.number(COUNT)?.filter(|_| !is_upgrade).unwrap_or(0);
-    batch.numbers.extend(names(index).into_iter().map(Into::into).zip([rand::random(), ino]));
+    let end_of_previous_epoch = Seq::start_of(seq.epoch()).0.saturating_sub(1);
+    let after = store.last_seq()?.map_or(end_of_previous_epoch, |last| last.0);
+    let index = store.number(COUNT)?.unwrap_or(0);
+    batch.numbers.extend(names(index).into_iter().map(Into::into).zip([id, ino, seq.0, after]));
     batch.numbers.extend([(COUNT.into(), index + 1), (TIME.into(), time)]);
     Ok(())
-}
-
-fn gap(nanos: u64) -> u64 {
-    let possible = nanos / NANOS_PER_NUMBER;
-    possible.checked_sub(GAP).map_or(possible, |more| GAP + more % GAP_SPREAD)
 }
 
 /// Whether enough numbers remain above `first`. Warns if not.
@@ -81,15 +116,15 @@ pub(crate) fn may_skip_to(first: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::metadata::{Durability, MemoryStore, MetaStore};
+    use crate::storage::metadata::{Durability, MemoryStore};
 
     /// A store after starts at these seconds.
     fn started(times: impl IntoIterator<Item = i64>) -> MemoryStore {
         let store = MemoryStore::new();
         for seconds in times {
             let mut batch = Batch::default();
-            record(&store, Timestamp { seconds, nanos: 0 }, &mut batch).unwrap();
-            store.commit(0, dfs_core::Seq(1), &batch, Durability::Strict).unwrap();
+            record(&store, Timestamp { seconds, nanos: 0 }, Seq(1), &mut batch).unwrap();
+            store.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
         }
         store
     }
@@ -101,25 +136,27 @@ mod tests {
         assert_eq!(limit(&[100, 102]), Some(2 + 31_250));
         assert_eq!(limit(&[100, 101, 102]), limit(&[100, 102]));
         for next in [99, 1_000, 1_000_000_000] {
-            assert!((GAP..GAP + GAP_SPREAD).contains(&limit(&[100, next]).unwrap()), "{next}");
+            assert!(
+                (GAP..GAP + GAP_SPREAD).contains(&(limit(&[100, next]).unwrap() - 2)),
+                "{next}"
+            );
         }
     }
 
     #[test]
-    fn only_the_last_starts_since_an_earlier_release_are_kept() {
+    fn all_starts_are_kept_and_the_last_are_announced() {
         let store = started(1..=100);
-        let skips = |start: Result<Start>| start.unwrap().ino / 15_625;
-        let kept = || Vec::from_iter(newest_first(&store).unwrap().map(skips));
-        assert_eq!(kept(), Vec::from_iter((35..99).rev()));
-        let mut batch = Batch { numbers: [(UPGRADE_EPOCH.into(), 1)].into(), ..Batch::default() };
-        record(&store, Timestamp { seconds: 200, nanos: 0 }, &mut batch).unwrap();
-        store.commit(0, dfs_core::Seq(1), &batch, Durability::Strict).unwrap();
-        assert_eq!(kept(), [99]);
+        let all = Vec::from_iter(newest_first(&store).unwrap().map(|start| start.unwrap().id));
+        assert_eq!(all.len(), 100);
+        assert_eq!(RecentStarts::load(&store).unwrap().ids, all[..ANNOUNCED]);
     }
 
     #[test]
     fn starts_at_the_same_time_differ() {
-        let id = || newest_first(&started([100])).unwrap().next().unwrap().unwrap().id;
-        assert_ne!(id(), id());
+        let stores = [(); 3].map(|()| started([100, 1_000]));
+        let [a, b, _] = stores.each_ref().map(|store| RecentStarts::load(store).unwrap().own.id);
+        assert_ne!(a, b);
+        let [a, b, c] = stores.map(|store| store.number(INO_LIMIT).unwrap());
+        assert!(a != b || b != c);
     }
 }

@@ -4,6 +4,7 @@
 //! `dfs_core::identity` compares it with the positions that other components have recorded.
 
 use super::lost_numbers::LostNumbers;
+use super::returning_clients::ReturningClients;
 use crate::nameserver::state::State;
 pub(crate) use crate::storage::metadata::number_names::SUSPENDED;
 use crate::storage::metadata::{Batch, MetaStore, Read};
@@ -50,7 +51,8 @@ pub struct History {
     suspended: AtomicBool,
     /// Held while one of the numbers is committed, so that they change in order.
     writing: tokio::sync::Mutex<()>,
-    pub(crate) lost_numbers: LostNumbers,
+    pub(crate) lost_numbers: Arc<LostNumbers>,
+    pub(crate) returning: ReturningClients,
 }
 
 impl History {
@@ -58,8 +60,10 @@ impl History {
     pub(in crate::nameserver) fn new(state: Arc<State>, first: Position) -> Result<History> {
         let suspended = state.store.number(SUSPENDED)?.is_some_and(|flag| flag != 0).into();
         let Position { start, seq } = first;
-        let (lost_numbers, writing) = (LostNumbers::new(state.clone()), Default::default());
-        Ok(History { state, start, seq: seq.into(), suspended, writing, lost_numbers })
+        let (lost_numbers, writing) =
+            (Arc::new(LostNumbers::new(state.clone())), Default::default());
+        let returning = ReturningClients::new(state.clone(), lost_numbers.clone());
+        Ok(History { state, start, seq: seq.into(), suspended, writing, lost_numbers, returning })
     }
 
     /// The file system at its last durable checkpoint.

@@ -3,24 +3,25 @@
 
 use super::browse;
 use crate::nameserver::committer::Edit;
-use crate::nameserver::committer::starts::{self, NANOS_PER_NUMBER};
+use crate::nameserver::committer::starts::{self, Start};
 use crate::nameserver::state::State;
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::number_names::{HOME, INO_LIMIT};
-use dfs_core::history::view::snapshots_dir;
 use dfs_core::{Ino, Result};
 use dfs_proto::v1::KnownInodes;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// The fewest numbers that are skipped. Several skips still leave 32-bit numbers. The clock adds up
-/// to as many again, so that two restores of one backup continue at different numbers.
+/// The fewest numbers that are skipped. Several skips still leave 32-bit numbers. Up to as many again
+/// are added at random, so that two restores of one backup continue at different numbers.
 const GAP: u64 = 1 << 28;
 /// A mount's numbers count up to this far above the first of this start, which bounds its effect.
 const REPORTED_MAX: u64 = 4 * GAP;
 /// Further lost inodes that a mount has open count as reused.
-const LOOKUPS_MAX: usize = 1024;
+const LOOKUPS_MAX: usize = 65_536;
+/// The name of [`Start::ino`] of the first start at [`HOME`].
+const HOME_INO: &str = "home_ino";
 
 /// The numbers that this start has allocated.
 struct Runs {
@@ -49,7 +50,8 @@ impl LostNumbers {
             None if self.state.first_ino.0 == Ino::ROOT.0 + 1 => {}
             _ => self.skip().await?,
         }
-        self.state.commit_numbers([(HOME.into(), home)]).await
+        let ino = self.state.starts.own.ino;
+        self.state.commit_numbers([(HOME.into(), home), (HOME_INO.into(), ino)]).await
     }
 
     /// Skips, unless this start has done so.
@@ -58,24 +60,52 @@ impl LostNumbers {
         if runs.earlier.is_empty() { self.skip_above(&mut runs, 0).await } else { Ok(()) }
     }
 
-    /// Skips the numbers that a mount knows from an earlier start but the metadata lacks. Fails
-    /// with `NotPermitted` if it has one open that was allocated again.
-    pub async fn admit(&self, known: &KnownInodes) -> Result<()> {
-        let missed = self.state.starts.iter().take_while(|it| !known.starts.contains(&it.id));
-        let Some(lowest) = missed.last().map(|start| start.ino) else { return Ok(()) };
-        let own = self.state.starts[0].ino;
-        if known.highest < lowest {
+    /// Applies [`check`](Self::check) to what a client reports when it attaches.
+    pub(super) async fn admit(&self, known: &KnownInodes) -> Result<()> {
+        if known.starts.contains(&self.state.starts.own.id) {
             return Ok(());
         }
+        // The client of an earlier release knows no start.
+        let lowest = self.lowest_missed(|start, next| match known.starts.is_empty() {
+            true => next.is_upgrade_after(start),
+            false => known.starts.contains(&start.id),
+        })?;
+        self.check(lowest, known.highest, &known.open).await
+    }
+
+    /// The lowest number of the starts that a client has missed. `was_attached` is given each start
+    /// and the next one. If it accepts none, all starts of this copy of the metadata count.
+    pub(super) fn lowest_missed(
+        &self,
+        was_attached: impl Fn(&Start, &Start) -> bool,
+    ) -> Result<u64> {
+        let mut next = self.state.starts.own;
+        for start in starts::newest_first(&*self.state.store)?.skip(1) {
+            let start = start?;
+            if was_attached(&start, &next) {
+                return Ok(next.ino);
+            }
+            next = start;
+        }
+        Ok(self.state.store.number(HOME_INO)?.unwrap_or(0).max(next.ino))
+    }
+
+    /// Skips the numbers from `lowest` to `highest`, which a client can know only from a lost
+    /// history. Fails with `NotPermitted` if it has one `open` that was allocated again.
+    pub(super) async fn check(&self, lowest: u64, highest: u64, open: &[u64]) -> Result<()> {
+        if highest < lowest {
+            return Ok(());
+        }
+        let own = self.state.starts.own.ino;
         let mut runs = self.runs.lock().await;
-        let is_skipped = !runs.earlier.is_empty() && known.highest < runs.first;
-        if !is_skipped && known.highest < own + REPORTED_MAX {
-            self.skip_above(&mut runs, known.highest).await?;
+        let is_skipped = !runs.earlier.is_empty() && highest < runs.first;
+        if !is_skipped && highest < own + REPORTED_MAX {
+            self.skip_above(&mut runs, highest).await?;
         }
         let mut allocated = runs.earlier.clone();
         allocated.push(runs.first..self.limit()?);
         drop(runs);
-        for (index, ino) in known.open.iter().filter(|ino| **ino >= lowest).enumerate() {
+        for (index, ino) in open.iter().filter(|ino| **ino >= lowest).enumerate() {
             let is_reused = match *ino < own {
                 true => index >= LOOKUPS_MAX || self.state.store.inode(Ino(*ino))?.is_some(),
                 false => allocated.iter().any(|run| run.contains(ino)),
@@ -83,18 +113,11 @@ impl LostNumbers {
             require!(
                 !is_reused,
                 NotPermitted,
-                "the server has lost the open inode {ino} and has reused its number: close the \
-                 files on this mount, or mount again"
+                "the server has lost inode {ino}, which this mount still uses, and has reused its \
+                 number: mount again"
             );
         }
         Ok(())
-    }
-
-    /// What a reclaim of these inodes tells. Mounts up to aa3fa6a report nothing else.
-    pub fn known_from_reclaim(&self, open: &[u64]) -> KnownInodes {
-        let highest = open.iter().filter(|ino| snapshots_dir(Ino(**ino)).is_some()).max();
-        let starts = self.state.starts.iter().skip(1).map(|start| start.id).collect();
-        KnownInodes { starts, highest: highest.copied().unwrap_or(0), open: Vec::new() }
     }
 
     fn limit(&self) -> Result<u64> {
@@ -103,7 +126,7 @@ impl LostNumbers {
 
     async fn skip_above(&self, runs: &mut Runs, floor: u64) -> Result<()> {
         let now = self.state.clock.wall();
-        let gap = GAP + now.as_nanos() as u64 / NANOS_PER_NUMBER % GAP;
+        let gap = GAP + (self.state.starts.own.id >> 32) % GAP;
         let first = self.limit()?.max(floor) + gap;
         if !starts::may_skip_to(first) {
             return Ok(());

@@ -22,5 +22,6 @@ pub(crate) mod preallocation;
 mod quota_rules;
 pub(crate) mod reads;
 pub(crate) mod reservations;
+pub(crate) mod returning_clients;
 #[cfg(test)]
 mod tests;

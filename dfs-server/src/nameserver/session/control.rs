@@ -118,7 +118,7 @@ impl Sessions {
             relaxed: self.state.settings.durability == Durability::Relaxed,
             root_squash: self.state.settings.root_squash || squashed,
             first_version: self.state.first_version,
-            starts: self.state.starts.iter().map(|start| start.id).collect(),
+            starts: self.state.starts.ids.clone(),
             ordered_calls: true,
             made_directories: true,
             made_symlinks: true,

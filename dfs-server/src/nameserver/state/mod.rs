@@ -26,7 +26,7 @@ pub(crate) mod uploads;
 use super::catalog::Catalog;
 use super::committer::activity::Activity;
 use super::committer::serial::TotalTime;
-use super::committer::starts::{self, Start};
+use super::committer::starts::RecentStarts;
 use super::committer::{Committer, Done, Edit, Setup, Work};
 use super::op::FreeOrphan;
 use super::replies::read_only;
@@ -71,8 +71,7 @@ pub struct State {
     pub first_version: u64,
     /// Lower inode numbers were allocated before this start.
     pub first_ino: Ino,
-    /// This start and those before it, newest first.
-    pub(super) starts: Vec<Start>,
+    pub(super) starts: RecentStarts,
     pub committer: Committer,
     pub(crate) tasks: Tasks,
     /// Wakes the garbage collector.
@@ -111,7 +110,7 @@ impl State {
         let (first_version, first_ino) = (setup.numbers.next_version(), setup.numbers.next_ino());
         let (leader_epoch, cookie_key, activity) =
             (setup.epoch, setup.cookie_key, setup.activity.clone());
-        let starts = starts::newest_first(&*store)?.collect::<Result<_>>()?;
+        let starts = RecentStarts::load(&*store)?;
         let catalog = setup.catalog.clone();
         let machines = Mutex::new(Machines::new(setup.seq.clone(), leader_epoch));
         let committer =

@@ -35,6 +35,13 @@ impl Process {
         Process::spawn(Command::new(env!("CARGO_BIN_EXE_dfs-server")), dir, args)
     }
 
+    /// Starts a server whose sessions and grace period last one second.
+    pub fn start_with_short_sessions(dir: &Path) -> (Process, Running) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dfs-server"));
+        command.env("DFS_TEST_TIMERS", "session=1s");
+        Process::spawn(command, dir, None)
+    }
+
     /// Starts a server with a memory limit in bytes. It aborts if it needs more.
     pub fn start_capped(dir: &Path, bytes: u64, args: Vec<String>) -> (Process, Running) {
         let mut command = Command::new("prlimit");

@@ -372,6 +372,10 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         self.store.raise_epoch()
     }
 
+    fn last_seq(&self) -> Result<Option<Seq>> {
+        self.store.last_seq()
+    }
+
     fn recover(&self) -> Result<Recovered> {
         self.store.recover()
     }

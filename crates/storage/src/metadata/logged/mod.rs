@@ -404,6 +404,11 @@ impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
         Ok(state.epoch)
     }
 
+    fn last_seq(&self) -> Result<Option<Seq>> {
+        self.shared.apply()?;
+        self.shared.store.last_seq()
+    }
+
     fn recover(&self) -> Result<Recovered> {
         self.shared.apply()?;
         self.shared.store.recover()

@@ -209,6 +209,10 @@ impl MetaStore for PostgresStore {
         self.take_lead()
     }
 
+    fn last_seq(&self) -> Result<Option<Seq>> {
+        self.last_commit().map(Some)
+    }
+
     fn recover(&self) -> Result<Recovered> {
         self.recovered()
     }

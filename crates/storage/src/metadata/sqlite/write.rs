@@ -55,6 +55,10 @@ impl MetaStore for SqliteStore {
         })
     }
 
+    fn last_seq(&self) -> Result<Option<Seq>> {
+        self.last_commit().map(Some)
+    }
+
     fn recover(&self) -> Result<Recovered> {
         self.snapshot(read::recover)
     }
