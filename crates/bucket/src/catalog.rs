@@ -221,6 +221,18 @@ impl Catalog {
         self.claims.iter().copied().chain(log).chain(generations).chain(markers).max()
     }
 
+    /// The owners from new to old, each with the last checkpoint that a restore could reach.
+    pub fn restorable_checkpoints(&self) -> impl Iterator<Item = (Owner, Option<u64>)> {
+        let mut owners = BTreeMap::from_iter(self.claims.iter().map(|claim| (claim.owner, None)));
+        owners.extend(self.generations.iter().map(|id| (id.owner, Some(0))));
+        for part in &self.log {
+            if let Some(Some(seq)) = owners.get_mut(&part.owner) {
+                *seq = part.seq.max(*seq);
+            }
+        }
+        owners.into_iter().rev()
+    }
+
     /// Whether there was a generation that is newer than all that exist.
     pub fn lacks_newest_generation(&self) -> bool {
         let written = self.markers.values().flatten().filter_map(EndMarker::generation_id);

@@ -13,6 +13,7 @@ impl Mirror {
     pub(crate) async fn send_base(&self, verify: bool) -> Result<u64> {
         let (mut begun, owner) = (self.bases.lock().await, self.claim()?.owner);
         let catalog = Catalog::read(&self.volume).await?;
+        self.check_earlier_owners(&catalog, owner).await?;
         let last = self.last_base.lock().clone();
         let previous = match (last, catalog.generations.last()) {
             (None, Some(id)) => self.readable_generation(*id).await?,
@@ -80,6 +81,24 @@ impl Mirror {
         writer.add_database(copy.path()).await
     }
 
+    /// Suspends deletion if an earlier owner has sent changes that this metadata lacks. An owner
+    /// sends one more segment before it notices that the bucket was claimed.
+    async fn check_earlier_owners(&self, catalog: &Catalog, own: Owner) -> Result<()> {
+        let history = &self.server.history;
+        let accepted = history.accepted_start()?;
+        let owners = catalog.restorable_checkpoints().filter(|(owner, _)| *owner <= own);
+        for (owner, seq) in Vec::from_iter(owners) {
+            if Some(owner.start) == accepted || history.is_deletion_suspended() {
+                break;
+            }
+            if history.last_checkpoint(owner.start)? < seq {
+                let reason = "an earlier owner of the bucket has changes that this metadata lacks";
+                Box::pin(history.suspend_deletion(reason)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// After a rollback, the earlier generations may hold the newer metadata, and stay.
     async fn prune(&self, owner: Owner, kept: &Generation) -> Result<()> {
         let catalog = Catalog::read(&self.volume).await?;
@@ -88,6 +107,7 @@ impl Mirror {
             self.lose_base();
             fail!(Io, "the bucket does not list the metadata that was just written to it");
         }
+        self.check_earlier_owners(&catalog, owner).await?;
         if self.server.history.is_deletion_suspended() {
             return Ok(());
         }

@@ -275,3 +275,37 @@ fn regression_backups_keep_data_of_the_trash_that_the_server_has_lost() {
         site.fails(&server, &format!("dfs restore {BACKUP} new"), "is cut off or damaged");
     });
 }
+
+#[test]
+fn regression_changes_after_a_failed_adoption_stay_in_the_bucket() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        until_copied(&server);
+        site.sh(&server, &format!("dfs restore {URL} new --key-file key"));
+        let (bases, claims) = (site.s3.keys("/generations/"), site.s3.keys("/owners/"));
+        server.process().stop();
+        // Only the claim of this start is kept, and the original notices it after its last change.
+        let old = site.s3.keys("/metadata/");
+        let values = Vec::from_iter(old.iter().map(|key| site.s3.get(key).unwrap()));
+        assert!(site.server("new").arg("--adopt=1").start().stop().success());
+        let added = site.s3.keys("/owners/").into_iter().find(|key| !claims.contains(key)).unwrap();
+        let claim = site.s3.get(&added).unwrap();
+        site.s3.keys("/metadata/").iter().for_each(|key| site.s3.delete(key));
+        old.iter().zip(&values).for_each(|(key, value)| site.s3.put(key, value));
+        server.process().resume();
+        site.sh(&server, "dfs mkdir /late");
+        assert!(server.stop().success());
+        site.s3.put(&added, &claim);
+
+        let new = site.server("new").start();
+        until_copied(&new);
+        site.fails(&new, "dfs health", "--accept-history");
+        assert!(site.s3.keys("/generations/").contains(&bases[0]));
+        site.sh(&new, "dfs gc --accept-history");
+        assert!(new.stop().success());
+        new.start();
+        until_copied(&new);
+        site.sh(&new, "dfs health");
+    });
+}

@@ -96,6 +96,11 @@ impl History {
         self.state.store.number(&checkpoint_name(start))
     }
 
+    /// The start at which an administrator last accepted the history. Reads the metadata store.
+    pub(crate) fn accepted_start(&self) -> Result<Option<u64>> {
+        self.state.store.number(ACCEPTED)
+    }
+
     /// Whether the metadata was found to be rolled back or replaced. Nothing stored may then be
     /// deleted or overwritten until [`accept_history`](History::accept_history).
     pub fn is_deletion_suspended(&self) -> bool {
