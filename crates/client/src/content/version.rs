@@ -55,6 +55,9 @@ impl VersionTracker {
                 None => Manifest::new(there, update.attr.size),
             };
             self.move_to(file, &view, manifest)?;
+            if there < here {
+                self.dispatcher.rolled_back(file);
+            }
         } else if let Some((part, extents)) = update.page.filter(|_| there == here) {
             view.manifest().record_extents(part, extents);
         }

@@ -47,7 +47,7 @@ fn content_rep(found: Found) -> ContentRep {
 fn commit_rep(applied: &Applied, roomy: bool) -> CommitRep {
     let (mark, outcome) = (Some(mark_of(applied)), &applied.outcome);
     let (attr, dir) = (attr_of(&outcome.object), attr_of(&outcome.dir));
-    CommitRep { fail: None, mark, attr, dir, roomy }
+    CommitRep { fail: None, mark, attr, dir, roomy, content_ver: 0 }
 }
 
 /// The range of a request; all bytes if it is unset.
@@ -221,7 +221,10 @@ impl Services {
             invalidate_caller: req.invalidate_caller,
         };
         let applied = self.server.writer.commit_ranges(caller, commit).await?;
-        Ok(commit_rep(&applied, self.server.mutator.has_ample_space()))
+        // The commit has happened, so a failed read must not fail the call.
+        let row = self.server.store.inode_before_commit(ino).ok().flatten();
+        let content_ver = row.map_or(0, |row| row.attr.content_ver);
+        Ok(CommitRep { content_ver, ..commit_rep(&applied, self.server.mutator.has_ample_space()) })
     }
 
     async fn copy(&self, req: CloneReq) -> Result<CommitRep> {

@@ -38,8 +38,9 @@ pub(crate) struct Handle {
     pub(crate) read_ahead: OnceLock<Reservation>,
     /// It is from an earlier daemon, and its file, version or locks are gone.
     pub(crate) is_stale: AtomicBool,
-    /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
-    born: (u64, u64, u64),
+    /// The file's `losses`, `lock_losses`, `lock_breaks` and `rollbacks` at open. An increase fails
+    /// the handle.
+    born: (u64, u64, u64, u64),
     recent: Mutex<RecentReads>,
 }
 
@@ -66,7 +67,7 @@ impl Handle {
         if flags.write {
             state.writer = creds.uid;
         }
-        let born = (state.losses, state.lock_losses, state.lock_breaks);
+        let born = (state.losses, state.lock_losses, state.lock_breaks, state.rollbacks);
         let recent = RecentReads { reported: state.failures, ..RecentReads::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
@@ -106,9 +107,20 @@ impl Handle {
         }
     }
 
+    /// As [`check_losses`](Self::check_losses). A writer also fails if its file was rolled back,
+    /// because it would continue after data that is gone.
+    pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
+        self.check_losses(to_write)?;
+        if to_write && !self.flags.append && self.file.lock().rollbacks > self.born.3 {
+            let text = format!("the server has lost earlier writes to inode {}", self.file.ino);
+            return Err(FsError::new(Code::Io, text));
+        }
+        Ok(())
+    }
+
     /// Fails permanently with `Io` if the owner's record locks were lost (PROTOCOL 2.3 step 7), or
     /// if this handle's writes were moved to the recovery area (9.4).
-    pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
+    pub(crate) fn check_losses(&self, to_write: bool) -> Result<()> {
         let state = self.file.lock();
         let ino = self.file.ino;
         if self.is_stale.load(Ordering::Relaxed) {

@@ -136,6 +136,8 @@ pub(crate) struct State {
     pub(crate) lock_lost_at: Option<u64>,
     /// How often another client changed the file after such a loss; writers opened before fail.
     pub(crate) lock_breaks: u64,
+    /// How often the server went back to an earlier version; writers opened before fail.
+    pub(crate) rollbacks: u64,
     /// The number of failed commits.
     pub(crate) failures: u64,
     /// The error of the last failed commit.
@@ -212,6 +214,7 @@ impl File {
                 lock_losses: 0,
                 lock_lost_at: None,
                 lock_breaks: 0,
+                rollbacks: 0,
                 failures: 0,
                 failure: None,
                 pins: BTreeMap::new(),

@@ -160,6 +160,7 @@ impl Tokens {
             token: Some(convert::range_to(range)),
             ..v1::AcquireReq::default()
         };
+        let own_version = file.state().own_version;
         let reply = interrupt::wait(self.client.call_about(&[file.ino], creds, request)).await??;
         let grant =
             reply.grant.ok_or_else(|| FsError::new(Code::Invalid, "reply without a grant"))?;
@@ -167,6 +168,14 @@ impl Tokens {
             // An earlier release has replaced the server and has granted a lease. Its recall finds
             // the lease unused.
             return Err(FsError::new(Code::NotSupported, "the server grants no tokens"));
+        }
+        let attr = reply.content.as_ref().and_then(|content| content.attr.as_ref());
+        if mode == Mode::Write && attr.is_some_and(|attr| attr.content_ver < own_version) {
+            self.release_later(file.ino, GrantId(grant.id), Range::ALL);
+            let mut state = file.state();
+            (state.own_version, state.losses) = (0, state.losses + 1);
+            let text = format!("the server has lost earlier writes to inode {}", file.ino);
+            return Err(FsError::new(Code::Io, text));
         }
         Ok((GrantId(grant.id), convert::range_from(grant.range), Page::from_wire(reply.content)?))
     }

@@ -41,9 +41,11 @@ impl TokenCommitter {
         let mut state = file.state();
         state.commits -= 1;
         state.committed += 1;
-        committed
+        state.own_version = state.own_version.max(committed?);
+        Ok(())
     }
 
+    /// Returns the new version.
     async fn send(
         &self,
         file: &TokenFile,
@@ -51,7 +53,7 @@ impl TokenCommitter {
         tokens: Vec<GrantId>,
         runs: Vec<Run>,
         durable: bool,
-    ) -> Result<()> {
+    ) -> Result<u64> {
         let ino = file.ino;
         let lost = || FsError::new(Code::Fenced, format!("the tokens of inode {ino} are lost"));
         let first =
@@ -80,7 +82,8 @@ impl TokenCommitter {
             client.wrote_in_strict_mode(ino, durable);
             Ok(())
         };
-        self.client.change(creds, vec![Key::Attr(ino)], request, apply).await.map(drop)
+        let reply = self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
+        Ok(reply.content_ver)
     }
 
     /// Writes inline pieces as objects. Returns the version of the upload, and their extents.

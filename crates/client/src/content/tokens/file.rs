@@ -62,6 +62,8 @@ pub(super) struct State {
     pub(super) commits: u32,
     /// Counts the commits that have ended.
     pub(super) committed: u64,
+    /// The newest version that one of them has made; 0 if none.
+    pub(super) own_version: u64,
     /// Set exactly while the cache has unsaved data.
     pub(super) unsaved: Option<Unsaved>,
     /// Whether a task flushes the unsaved data periodically.

@@ -107,13 +107,14 @@ impl Tokens {
         self.doubt_all();
         let mut claims = Vec::new();
         for file in self.all() {
-            claims.extend(file.state().cache.write_parts().map(|(id, range)| v1::ReclaimGrant {
+            let state = file.state();
+            claims.extend(state.cache.write_parts().map(|(id, range)| v1::ReclaimGrant {
                 ino: file.ino.0,
                 grant: id.0,
                 fence: id.0,
                 write: true,
                 range: Some(convert::range_to(range)),
-                content_ver: 0,
+                content_ver: state.own_version,
                 token: true,
             }));
         }
