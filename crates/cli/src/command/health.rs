@@ -170,7 +170,7 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
     let mut checks = vec![check("mount", !unreachable, found, unreachable.then_some(hint))];
     if !status.refusal.is_empty() {
         let found = format!("{at}: the server refuses this mount: {}", status.refusal);
-        let hint = "log in again with `dfs login`; the mount then reconnects";
+        let hint = "if its login has ended, run `dfs login`; the mount reconnects by itself";
         checks = vec![check("mount", false, found, Some(hint))];
     }
     let (files, oldest) = (status.unsaved.len(), status.unsaved.first().map_or(0, |f| f.since_ms));

@@ -11,6 +11,9 @@ use tokio::sync::mpsc;
 
 /// Permissions of a file that has to be recreated.
 const MODE: u32 = 0o600;
+/// Versions that are closer than this are from one run of the server, because each run begins its
+/// versions at its time in nanoseconds.
+const VERSIONS_OF_A_RUN: u64 = 1_000_000;
 
 /// A reason not to write a recovered file back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +72,9 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     if let Some(conflict) = find_conflict(state).filter(|_| !args.force) {
         return Err(explain(conflict, found, &target));
     }
+    if args.to.is_none() {
+        require_same_file(found, &target, state)?;
+    }
     let theirs = match &current {
         Some((path, _)) if !state.is_complete => Some(client.transfers().fetch(path).await?),
         _ => None,
@@ -104,6 +110,17 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     let name = &found.entry.name;
     eprintln!("restored {name} to {target}; `dfs recovered drop {name}` removes the local copy");
     Ok(())
+}
+
+/// A server that has lost a file may have given its inode number to another since its restart.
+fn require_same_file(found: &RecoveredFile, target: &TreePath, state: ApplyState) -> Result<()> {
+    let original = TreePath::new(b"", &found.path());
+    let is_same_run = |current: u64| current.wrapping_sub(state.base) < VERSIONS_OF_A_RUN;
+    if *target == original || state.current.is_none_or(is_same_run) {
+        return Ok(());
+    }
+    let text = format!("has the inode number that {original} had, but may be another file");
+    Err(Failure::new(target, text).hint("name the destination with --to"))
 }
 
 fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Failure {
