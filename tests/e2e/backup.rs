@@ -3,8 +3,10 @@
 use crate::history::sh;
 use dfs_tests::relay::Relay;
 use dfs_tests::server::Server;
-use dfs_tests::{programs, shell, wait, world};
+use dfs_tests::{programs, shell, sys, wait, world};
+use nix::libc::{EIO, EPERM, ESTALE, O_PATH};
 use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
@@ -111,43 +113,99 @@ fn write_to_lost_file(w: &world::World, go_back: &str, is_late: bool) -> Option<
 fn regression_restored_server_does_not_reuse_the_number_of_an_open_file() {
     world::run(LIMIT, |w| {
         let restore = "find data -mindepth 1 -delete; dfs restore copy data";
-        assert_eq!(write_to_lost_file(w, restore, true), Some(nix::libc::ESTALE));
+        assert_eq!(write_to_lost_file(w, restore, true), Some(ESTALE));
     });
 }
 
 #[test]
 fn regression_mount_tells_a_rolled_back_server_its_inode_numbers() {
-    world::run(LIMIT, |w| {
-        assert_eq!(write_to_lost_file(w, ROLL_BACK, false), Some(nix::libc::ESTALE))
-    });
+    world::run(LIMIT, |w| assert_eq!(write_to_lost_file(w, ROLL_BACK, false), Some(ESTALE)));
 }
 
 #[test]
 fn regression_rolled_back_server_does_not_reuse_the_numbers_of_an_absent_mount() {
-    world::run(LIMIT, |w| {
-        assert_eq!(write_to_lost_file(w, ROLL_BACK, true), Some(nix::libc::ESTALE))
-    });
+    world::run(LIMIT, |w| assert_eq!(write_to_lost_file(w, ROLL_BACK, true), Some(ESTALE)));
 }
 
 #[test]
 fn regression_working_directory_does_not_become_another_with_its_number() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().short_session().start();
-        sh(w, &server, "dfs mkdir /lost");
+        sh(w, &server, "echo private > new; dfs mkdir /lost; dfs put new /lost/f");
         let relay = Relay::to(server.address());
-        let a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
-        // Like a working directory, it is not open on the mount.
-        let lost = dfs_tests::sys::open(&a.at("lost"), nix::libc::O_PATH).unwrap();
-        let name = format!("/proc/self/fd/{}/f", std::os::fd::AsRawFd::as_raw_fd(&lost));
+        let builder = w.mount_builder(&server, "a").option("restart");
+        let a = builder.source(relay.address().to_string()).start();
+        // Like a working directory, they are not open on the mount.
+        let lost = ["lost", "lost/f"].map(|name| sys::open(&a.at(name), O_PATH).unwrap());
+        let [dir, file] = lost.each_ref().map(|it| format!("/proc/self/fd/{}", it.as_raw_fd()));
         relay.cut();
         server.stop();
         // Only a new file system is certain to repeat a number.
         sh(w, &server, "rm -r data");
         server.start();
-        sh(w, &server, "echo private > new; dfs mkdir /other; dfs put new /other/f");
+        sh(w, &server, "dfs mkdir /other; dfs put new /other/f");
+        let name = format!("{dir}/made");
+        let waiting = wait::start("mkdir", move || std::fs::create_dir(name));
+        sh(w, &server, "eventually sh -c 'dfs why mnt-a | grep waits'");
         relay.silence();
-        assert_eq!(std::fs::remove_file(name).unwrap_err().raw_os_error(), Some(nix::libc::EPERM));
-        sh(w, &server, "eventually grep -q 'has reused' fuse-a.log; dfs cat /other/f | cmp new");
+        assert_eq!(waiting.within(LIMIT).unwrap_err().raw_os_error(), Some(EPERM));
+        for is_restarted in [false, true] {
+            if is_restarted {
+                a.daemon().kill();
+            }
+            sh(w, &server, "eventually cmp new a/other/f");
+            for result in [std::fs::remove_file(format!("{dir}/f")), std::fs::write(&file, "junk")]
+            {
+                assert_eq!(result.unwrap_err().raw_os_error(), Some(ESTALE));
+            }
+        }
+        sh(w, &server, "test $(dfs ls /other) = f; dfs cat /other/f | cmp new");
+    });
+}
+
+#[test]
+fn regression_writer_does_not_continue_after_data_that_a_restore_has_lost() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let strict = w.mount_builder(&server, "b").option("mode=strict").start();
+        let plain = w.mount(&server, "a");
+        let files = [plain.at("1"), strict.at("2")].map(|path| File::create(path).unwrap());
+        let save = |file: &File, at| file.write_all_at(b"x", at).and_then(|()| file.sync_all());
+        files.iter().for_each(|file| save(file, 0).unwrap());
+        sh(w, &server, "dfs backup copy");
+        files.iter().for_each(|file| save(file, 1).unwrap());
+        server.kill();
+        sh(w, &server, "rm -r data; dfs restore copy data");
+        server.start();
+        sh(w, &server, "dfs mkdir /new; eventually ls a/new b/new");
+        for file in &files {
+            assert_eq!(save(file, 2).unwrap_err().raw_os_error(), Some(EIO));
+        }
+        sh(w, &server, "test $(dfs cat /1 /2) = xx; echo y 1<>a/1; echo y 1<>b/2; cmp a/2 b/1");
+    });
+}
+
+#[test]
+fn regression_recovered_data_is_not_applied_to_another_file_with_its_number() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        sh(w, &server, "echo private > new; dfs put new /lost");
+        let mut a = w.mount(&server, "a");
+        let lost = File::create(a.at("lost")).unwrap();
+        server.kill();
+        lost.write_all_at(b"unsaved", 0).unwrap();
+        a.kill_and_detach();
+        sh(w, &server, "rm -r data");
+        server.start();
+        sh(w, &server, "dfs put new /other");
+        a.again();
+        let script = "
+            eventually sh -c 'ls cache-a/recovered/*.txt'
+            entry=$(basename cache-a/recovered/*.txt .txt)
+            refused 'may be another file' dfs recovered apply --force --cache cache-a $entry
+            dfs recovered apply --to /lost --cache cache-a $entry
+            dfs cat /other | cmp new; test $(dfs cat /lost) = unsaved";
+        sh(w, &server, script);
     });
 }
 

@@ -49,6 +49,8 @@ pub mod read_ahead;
 pub mod refcount;
 pub mod refusals;
 pub mod restart;
+#[doc(hidden)]
+pub mod reused;
 pub mod seq;
 pub mod session;
 pub mod size;

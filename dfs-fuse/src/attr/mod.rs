@@ -2,9 +2,11 @@
 
 use dfs_core::access::OwnerMap;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode, SetAttr, SetTime};
+use dfs_core::reused::Reused;
 use dfs_core::time::Timestamp;
 use dfs_core::{FsError, Ino};
 use fuser::{Errno, FileAttr, FileType, Generation as Reuse, INodeNo, TimeOrNow};
+use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -26,23 +28,33 @@ pub fn new_mode(mode: u32, umask: u32) -> NewMode {
 pub struct IdMap {
     root: Ino,
     owners: Option<Arc<OwnerMap>>,
+    reused: Arc<RwLock<Reused>>,
 }
 
 impl IdMap {
     /// For a mount whose root directory is `root`.
     pub fn new(root: Ino, owners: Option<OwnerMap>) -> IdMap {
-        IdMap { root, owners: owners.map(Arc::new) }
+        IdMap { root, owners: owners.map(Arc::new), reused: Arc::default() }
+    }
+
+    /// Also gives new numbers to the files that have those of lost ones.
+    pub(crate) fn with_reused(self, reused: Arc<RwLock<Reused>>) -> IdMap {
+        IdMap { reused, ..self }
     }
 
     /// The kernel's number. The server's root, seen as parent of a mounted subtree, becomes the
     /// mount's root: nothing above it can be reached.
     pub fn to_kernel(&self, ino: Ino) -> INodeNo {
-        if ino == self.root || ino == Ino::ROOT { INodeNo::ROOT } else { INodeNo(ino.0) }
+        if ino == self.root || ino == Ino::ROOT {
+            INodeNo::ROOT
+        } else {
+            INodeNo(self.reused.read().to_kernel(ino))
+        }
     }
 
     /// The server's number.
     pub fn from_kernel(&self, ino: INodeNo) -> Ino {
-        if ino == INodeNo::ROOT { self.root } else { Ino(ino.0) }
+        if ino == INodeNo::ROOT { self.root } else { self.reused.read().from_kernel(ino.0) }
     }
 
     /// Converts attributes for the kernel.

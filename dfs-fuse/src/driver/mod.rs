@@ -136,8 +136,13 @@ impl Driver {
     ) -> std::io::Result<Driver> {
         let owners =
             vfs.client().session.acts_as().map(|there| OwnerMap::new(callers::own(), there));
-        let numbers = IdMap::new(vfs.root(), owners);
         let waits = Arc::new(WaitList::start()?);
+        let (root, list) = (vfs.root(), Arc::downgrade(&waits));
+        let in_use = move || {
+            let waiting = list.upgrade().map(|list| list.snapshot()).unwrap_or_default();
+            waiting.iter().map(|request| request.ino).chain([root]).collect()
+        };
+        let numbers = IdMap::new(root, owners).with_reused(vfs.reused_numbers(in_use));
         if !vfs.is_serving() {
             // A signal must not fail the calls that wait for a normal takeover.
             waits.ignore_signals_for(Takeover::CONNECT_WAIT);
@@ -171,10 +176,7 @@ impl Driver {
         let table = self.vfs.client().table();
         let for_successor = || Arc::new(KnownNames::new(self.vfs.root(), table.clone(), false));
         let known = events.as_ref().map(|events| events.known.clone());
-        let known = known.or_else(|| table.is_enabled().then(for_successor));
-        let driver = Driver { known, events, ..self };
-        driver.vfs.track_directories(driver.known_directories().into_iter().map(|(_, ino)| ino));
-        driver
+        Driver { known: known.or_else(|| table.is_enabled().then(for_successor)), events, ..self }
     }
 
     /// The directories that the kernel has, if they are tracked.

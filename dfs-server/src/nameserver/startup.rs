@@ -86,7 +86,7 @@ impl NameServer {
         let leader_epoch = store.raise_epoch()?;
         let recovered = store.recover()?;
         let now = clock.wall();
-        let seq = Arc::new(Mutex::new(Sequencer::of_start(leader_epoch, now.as_nanos() as u64)));
+        let seq = Arc::new(Mutex::new(starts::sequencer(leader_epoch)));
         let has_lookups = store.number(RECORDS_LOOKUPS)?.is_some();
         let (position, counted) = first_commit(&*store, leader_epoch, &seq, now, settings.root)?;
         let catalog = Arc::new(Catalog::load(&*store, now)?);

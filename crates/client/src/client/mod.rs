@@ -328,7 +328,7 @@ impl Client {
     /// Attributes for the kernel, overlaid with unsaved changes. Under a callback promise they are
     /// the newest known (at least as new as `attr`) and have a TTL.
     pub fn entry(&self, attr: Attr) -> Entry {
-        self.session.known.add(&attr);
+        self.session.known.add(attr.ino, self.table());
         let ttl = self.ttl();
         let (mut attr, ttl) = match self.metadata.share_attr(attr.ino, ttl) {
             Some(cached) if cached.attr_ver >= attr.attr_ver => (cached, ttl),

@@ -72,6 +72,8 @@ pub enum Kind {
     Totals = 24,
     /// The entries that the recovery area had at the start of the mount, one name per line.
     EarlierEntries = 25,
+    /// The highest inode number that the kernel has been given.
+    HighestInode = 26,
 }
 
 /// Identifies an entry. Unused numbers are 0.

@@ -68,7 +68,7 @@ pub(super) fn spawn(session: Arc<Session>) -> Result<()> {
     let threads = session.threads;
     session.begin_beats();
     let body = async move {
-        run_session(&session).await;
+        Box::pin(run_session(&session)).await;
         // A waiter may restart in the same cache directory, so release the session first.
         let closed = session.closed.clone();
         drop(session);
@@ -229,6 +229,7 @@ impl<'a> Stream<'a> {
             takeover: self.session.events().and_then(|events| events.takeover()),
             known: self.session.events().and_then(|it| self.session.known.report(it.open_inodes())),
         };
+        let open = attach.known.as_ref().map(|known| known.open.clone()).unwrap_or_default();
         let first = v1::FromClient { kind: Some(Say::Attach(attach)) };
         sender.try_send(first).expect("the channel is empty");
         self.session.metrics.sent(Verb::Control);
@@ -245,7 +246,7 @@ impl<'a> Stream<'a> {
                 return Err(FsError::new(Code::Unavailable, text));
             }
         };
-        self.session.known.admitted(&attached.starts);
+        self.session.known.admitted(&attached, &open)?;
         self.settle(attached).await?;
         self.attached = true;
         self.session.answered(None);

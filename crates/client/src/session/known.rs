@@ -1,25 +1,30 @@
 //! The inode numbers that programs may refer to. A server that was rolled back must not give them
 //! to other files (PROTOCOL 6.8).
 
-use dfs_core::Ino;
-use dfs_core::attr::{Attr, Kind};
+use crate::handover::{Kind, Table};
 use dfs_core::history::view::snapshots_dir;
-use dfs_proto::v1::KnownInodes;
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use dfs_core::range::{Range, RangeSet};
+use dfs_core::reused::Reused;
+use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::convert::{range_from, range_to};
+use dfs_proto::v1::{self, KnownInodes};
+use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// Most open inodes that are reported. A rollback loses the highest.
 const OPEN_MAX: usize = 65_536;
+
+/// Lists the inodes that a driver has already translated from the kernel's numbers.
+type InUse = Box<dyn Fn() -> Vec<Ino> + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Known {
     highest: AtomicU64,
     /// `Attached.starts` of the last server that has admitted this client.
     starts: Mutex<Option<Vec<u64>>>,
-    /// The highest directories that the kernel has, since any may be a working directory. `None`
-    /// without a kernel.
-    directories: Mutex<Option<BTreeSet<Ino>>>,
+    reused: Arc<RwLock<Reused>>,
+    in_use: OnceLock<InUse>,
 }
 
 /// The numbers of history and of local names are too large to have a `.snapshots` directory.
@@ -28,48 +33,56 @@ fn is_allocated(ino: Ino) -> bool {
 }
 
 impl Known {
-    pub(crate) fn add(&self, attr: &Attr) {
-        if !is_allocated(attr.ino) {
-            return;
-        }
-        self.highest.fetch_max(attr.ino.0, Ordering::Relaxed);
-        if attr.kind == Kind::Directory
-            && let Some(directories) = &mut *self.directories.lock()
-            && directories.insert(attr.ino)
-            && directories.len() > OPEN_MAX
-        {
-            directories.pop_first();
+    pub(crate) fn add(&self, ino: Ino, table: &Table) {
+        if is_allocated(ino) && self.highest.fetch_max(ino.0, Ordering::Relaxed) < ino.0 {
+            table.put(Kind::HighestInode.only(), || self.highest.load(Ordering::Relaxed));
         }
     }
 
-    pub(crate) fn track_directories(&self, in_kernel: impl Iterator<Item = Ino>) {
-        *self.directories.lock() = Some(in_kernel.filter(|ino| is_allocated(*ino)).collect());
+    pub(crate) fn share_with_driver(&self, in_use: InUse) -> Arc<RwLock<Reused>> {
+        self.in_use.get_or_init(|| in_use);
+        self.reused.clone()
     }
 
-    pub(crate) fn forget(&self, ino: Ino) {
-        if let Some(directories) = &mut *self.directories.lock() {
-            directories.remove(&ino);
+    fn in_use(&self) -> Vec<Ino> {
+        self.in_use.get().map(|list| list()).unwrap_or_default()
+    }
+
+    /// Applies the reply to a report of these `open` inodes. Fails with `Unavailable` if a call has
+    /// begun to use a reused number since, so that the next report includes it.
+    pub(super) fn admitted(&self, attached: &v1::Attached, open: &[u64]) -> Result<()> {
+        let mut reused =
+            RangeSet::from_iter(attached.reused.iter().map(|it| range_from(Some(*it))));
+        open.iter().for_each(|ino| reused.remove(Range::of_len(*ino, 1)));
+        self.reused.write().0.extend(reused.iter());
+        if self.in_use().iter().any(|ino| reused.overlaps(Range::of_len(ino.0, 1))) {
+            return Err(FsError::new(Code::Unavailable, "a waiting call uses a lost inode"));
         }
+        *self.starts.lock() = Some(attached.starts.clone());
+        Ok(())
     }
 
-    /// The part of a report that a successor of this daemon needs.
+    pub(super) fn report(&self, open: Vec<Ino>) -> Option<KnownInodes> {
+        let KnownInodes { starts, highest, .. } = self.summary()?;
+        let open = open.into_iter().chain(self.in_use()).filter(|ino| is_allocated(*ino));
+        let mut open = Vec::from_iter(open.map(|ino| ino.0));
+        open.sort_unstable_by(|a, b| b.cmp(a));
+        open.truncate(OPEN_MAX);
+        Some(KnownInodes { starts, highest: open.iter().copied().fold(highest, u64::max), open })
+    }
+
     pub(super) fn summary(&self) -> Option<KnownInodes> {
         let (starts, highest) = (self.starts.lock().clone()?, self.highest.load(Ordering::Relaxed));
         Some(KnownInodes { starts, highest, open: Vec::new() })
     }
 
-    pub(super) fn admitted(&self, starts: &[u64]) {
-        *self.starts.lock() = Some(starts.to_vec());
+    pub(super) fn reused(&self) -> Vec<v1::Range> {
+        self.reused.read().0.iter().copied().map(range_to).collect()
     }
 
-    pub(super) fn report(&self, open: Vec<Ino>) -> Option<KnownInodes> {
-        let KnownInodes { starts, highest, .. } = self.summary()?;
-        let mut open =
-            Vec::from_iter(open.into_iter().filter(|ino| is_allocated(*ino)).map(|ino| ino.0));
-        open.sort_unstable_by(|a, b| b.cmp(a));
-        open.extend(self.directories.lock().iter().flatten().rev().map(|ino| ino.0));
-        open.truncate(OPEN_MAX);
-        let highest = open.iter().copied().fold(highest, u64::max);
-        Some(KnownInodes { starts, highest, open })
+    /// Continues with the [`summary`](Self::summary) and the ranges of an earlier daemon.
+    pub(super) fn inherit(&self, summary: &KnownInodes, reused: &[v1::Range]) {
+        *self.starts.lock() = Some(summary.starts.clone());
+        self.reused.write().0.extend(reused.iter().map(|it| range_from(Some(*it))));
     }
 }

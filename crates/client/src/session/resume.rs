@@ -59,7 +59,7 @@ impl Session {
         let session =
             Session::of(config, entry.mount(), &granted, Arc::new(SystemClock), Arc::default());
         session.state().attached.root_squash = entry.root_squash;
-        entry.known.iter().for_each(|known| session.known.admitted(&known.starts));
+        entry.known.iter().for_each(|known| session.known.inherit(known, &entry.reused));
         session
     }
 
@@ -112,6 +112,7 @@ impl Session {
                 root_squash: state.attached.root_squash,
                 limits: Some(state.limits),
                 known: self.known.summary(),
+                reused: self.known.reused(),
             }
         });
     }
@@ -142,6 +143,8 @@ pub(crate) struct SessionEntry {
     limits: Option<v1::Limits>,
     #[prost(message, optional, tag = "11")]
     known: Option<v1::KnownInodes>,
+    #[prost(message, repeated, tag = "12")]
+    reused: Vec<v1::Range>,
 }
 
 impl SessionEntry {

@@ -6,8 +6,11 @@ use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::history::{SNAPSHOTS_DIR, view::is_old};
 use dfs_core::name::Name;
+use dfs_core::reused::Reused;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Vfs {
@@ -215,14 +218,17 @@ impl Vfs {
     pub fn forget(&self, ino: Ino, n: u64) {
         if n > 0 {
             self.client.metadata.demote(ino);
-            self.client.session.known.forget(ino);
         }
     }
 
-    /// From now on, every directory counts as in use until [`forget`](Vfs::forget) (PROTOCOL 6.8).
+    /// The translation of the kernel's inode numbers. `in_use` lists the inodes that are translated
+    /// already, and so count as open.
     #[doc(hidden)]
-    pub fn track_directories(&self, in_kernel: impl Iterator<Item = Ino>) {
-        self.client.session.known.track_directories(in_kernel.chain([self.root()]));
+    pub fn reused_numbers(
+        &self,
+        in_use: impl Fn() -> Vec<Ino> + Send + Sync + 'static,
+    ) -> Arc<RwLock<Reused>> {
+        self.client.session.known.share_with_driver(Box::new(in_use))
     }
 
     /// The target of a symbolic link. Errors: `Invalid` for any other file type.

@@ -65,6 +65,7 @@ impl Takeover {
         let has_changes = !Journal::default().open(&cache)?.is_empty()
             || !table.all::<()>(Kind::Staged).is_empty();
         let inherited = Session::inherit(&config, &session);
+        inherited.known.add(Ino(table.get(Kind::HighestInode.only()).unwrap_or(0)), &table);
         let client = Client::of(config, inherited, kernel, runtime, table.clone())?;
         let files = Inherited::restore(&client, Arc::new(cache), first_number)?;
         let vfs = Arc::new(Vfs::new(Arc::clone(&client), Arc::clone(&files.content), root));

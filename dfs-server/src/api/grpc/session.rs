@@ -34,9 +34,10 @@ impl Services {
         if !self.peer.has_session(&self.server, SessionId(attach.sid)) {
             fail!(SessionExpired, "session {} does not belong to {}", attach.sid, self.peer.name());
         }
+        let mut reused = Vec::new();
         if let Some(known) = attach.known.take() {
             let (history, sid) = (self.server.history.clone(), SessionId(attach.sid));
-            detached(async move { history.returning.admit(sid, &known).await }).await?;
+            reused = detached(async move { history.returning.admit(sid, &known).await }).await?;
         }
         self.peer.limit(&mut attach.features);
         let stores = match (&self.security, self.peer.at_stores()) {
@@ -44,7 +45,7 @@ impl Services {
             (Some(_), Some(_)) => StoresFor::Guarded,
             (Some(_), None) => StoresFor::Nobody,
         };
-        self.server.sessions.attach(attach, self.peer.is_squashed(), stores)
+        self.server.sessions.attach_with(attach, self.peer.is_squashed(), stores, reused)
     }
 
     /// Processes the client's control messages until the stream ends.
@@ -69,7 +70,9 @@ impl Services {
 }
 
 /// Runs a check in its own task, because a skip must be recorded even if the client disconnects.
-async fn detached(check: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+async fn detached<T: Send + 'static>(
+    check: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
     let Ok(checked) = tokio::spawn(check).await else {
         fail!(Unavailable, "the server is stopping")
     };

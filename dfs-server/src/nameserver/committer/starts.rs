@@ -6,6 +6,7 @@
 use super::numbers::Numbers;
 use crate::storage::metadata::number_names::INO_LIMIT;
 use crate::storage::metadata::{Batch, MetaStore, Read};
+use dfs_core::seq::Sequencer;
 use dfs_core::time::Timestamp;
 use dfs_core::{Result, Seq};
 
@@ -78,6 +79,11 @@ pub(crate) fn newest_first(store: &dyn Read) -> Result<impl Iterator<Item = Resu
         Ok(fields.map(|((id, ino), (seq, after))| Start { id, ino, seq, after }))
     };
     Ok(indexes(store)?.map(read).map_while(Result::transpose))
+}
+
+/// The counter of a new start. Its sessions differ from those of a lost one with the same epoch.
+pub(crate) fn sequencer(epoch: u16) -> Sequencer {
+    Sequencer::of_start(epoch, rand::random())
 }
 
 /// Records this start in its first batch `seq`, after `takeover::record`, and skips numbers.

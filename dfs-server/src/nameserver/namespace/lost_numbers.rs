@@ -8,7 +8,8 @@ use crate::nameserver::state::State;
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::number_names::{HOME, INO_LIMIT};
 use dfs_core::{Ino, Result};
-use dfs_proto::v1::KnownInodes;
+use dfs_proto::convert::range_to;
+use dfs_proto::v1::{self, KnownInodes};
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -61,9 +62,9 @@ impl LostNumbers {
     }
 
     /// Applies [`check`](Self::check) to what a client reports when it attaches.
-    pub(super) async fn admit(&self, known: &KnownInodes) -> Result<()> {
+    pub(super) async fn admit(&self, known: &KnownInodes) -> Result<Vec<v1::Range>> {
         if known.starts.contains(&self.state.starts.own.id) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         // The client of an earlier release knows no start.
         let lowest = self.lowest_missed(|start, next| match known.starts.is_empty() {
@@ -91,10 +92,16 @@ impl LostNumbers {
     }
 
     /// Skips the numbers from `lowest` to `highest`, which a client can know only from a lost
-    /// history. Fails with `NotPermitted` if it has one `open` that was allocated again.
-    pub(super) async fn check(&self, lowest: u64, highest: u64, open: &[u64]) -> Result<()> {
+    /// history. Returns those that may have been allocated again, and fails with `NotPermitted` if
+    /// an `open` one was.
+    pub(super) async fn check(
+        &self,
+        lowest: u64,
+        highest: u64,
+        open: &[u64],
+    ) -> Result<Vec<v1::Range>> {
         if highest < lowest {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let own = self.state.starts.own.ino;
         let mut runs = self.runs.lock().await;
@@ -114,10 +121,15 @@ impl LostNumbers {
                 !is_reused,
                 NotPermitted,
                 "the server has lost inode {ino}, which this mount still uses, and has reused its \
-                 number: mount again"
+                 number: close the files on it, or mount again"
             );
         }
-        Ok(())
+        allocated.push(lowest..own);
+        allocated.retain(|run| !run.is_empty() && run.start <= highest);
+        let known = |run: Range<u64>| {
+            dfs_core::range::Range::new(run.start, run.end.min(highest.saturating_add(1)))
+        };
+        Ok(allocated.into_iter().map(known).map(range_to).collect())
     }
 
     fn limit(&self) -> Result<u64> {

@@ -9,7 +9,7 @@ use crate::nameserver::state::State;
 use crate::storage::metadata::Batch;
 use dfs_core::history::view::snapshots_dir;
 use dfs_core::{Ino, Result, Seq, SessionId, session};
-use dfs_proto::v1::{Attach, Attached, KnownInodes};
+use dfs_proto::v1::{Attach, Attached, KnownInodes, Range};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,21 +30,16 @@ fn last_start_name(sid: SessionId) -> String {
     format!("session.{}.start", sid.0)
 }
 
-/// Whether the start with these sequence numbers has opened a session.
-fn has_opened(first: Seq, last: Seq, sid: SessionId) -> bool {
-    (first.0..last.0.saturating_add(LOST_SEQS)).contains(&sid.0)
-}
-
 impl ReturningClients {
     pub(super) fn new(state: Arc<State>, numbers: Arc<LostNumbers>) -> ReturningClients {
         ReturningClients { state, numbers, admitted: Mutex::default() }
     }
 
-    /// Checks a client that reports its inodes when it attaches. Fails with `NotPermitted`.
-    pub async fn admit(&self, sid: SessionId, known: &KnownInodes) -> Result<()> {
-        self.numbers.admit(known).await?;
+    /// Checks a client that reports its inodes when it attaches, and returns `Attached.reused`.
+    pub async fn admit(&self, sid: SessionId, known: &KnownInodes) -> Result<Vec<Range>> {
+        let reused = self.numbers.admit(known).await?;
         self.add_admitted(sid);
-        Ok(())
+        Ok(reused)
     }
 
     /// The reply for a client that would otherwise attach without any report. Its leader epoch is
@@ -66,7 +61,7 @@ impl ReturningClients {
             let last = self.state.store.number(&last_start_name(sid))?;
             self.numbers.lowest_missed(|start, next| {
                 last == Some(start.id)
-                    || has_opened(start.seq, next.after, sid)
+                    || (start.seq.0..next.after.0.saturating_add(LOST_SEQS)).contains(&sid.0)
                     || next.is_upgrade_after(start)
             })?
         } else if self.is_reclaiming(sid) {
@@ -75,7 +70,7 @@ impl ReturningClients {
             return Ok(());
         };
         let highest = open.iter().copied().filter(|ino| snapshots_dir(Ino(*ino)).is_some()).max();
-        self.numbers.check(lowest, highest.unwrap_or(0), open).await
+        self.numbers.check(lowest, highest.unwrap_or(0), open).await.map(drop)
     }
 
     /// Admits a session whose reclaim has passed the check.
@@ -93,7 +88,7 @@ impl ReturningClients {
     }
 
     fn is_new(&self, sid: SessionId) -> bool {
-        has_opened(self.state.starts.own.seq, self.state.lock().as_of(), sid)
+        (self.state.starts.own.seq..=self.state.lock().as_of()).contains(&Seq(sid.0))
     }
 
     fn is_reclaiming(&self, sid: SessionId) -> bool {

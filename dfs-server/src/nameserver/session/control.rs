@@ -96,6 +96,17 @@ impl Sessions {
         squashed: bool,
         stores: StoresFor,
     ) -> Result<(u64, Receiver<Message>)> {
+        self.attach_with(attach, squashed, stores, Vec::new())
+    }
+
+    /// As [`attach`](Sessions::attach), with `Attached.reused`.
+    pub(crate) fn attach_with(
+        &self,
+        attach: &v1::Attach,
+        squashed: bool,
+        stores: StoresFor,
+        reused: Vec<v1::Range>,
+    ) -> Result<(u64, Receiver<Message>)> {
         let now = self.state.clock.now();
         let (sid, epoch) = (SessionId(attach.sid), Seq(attach.epoch));
         let mut machines = self.state.lock();
@@ -119,6 +130,7 @@ impl Sessions {
             root_squash: self.state.settings.root_squash || squashed,
             first_version: self.state.first_version,
             starts: self.state.starts.ids.clone(),
+            reused,
             ordered_calls: true,
             made_directories: true,
             made_symlinks: true,
