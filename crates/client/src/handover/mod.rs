@@ -74,6 +74,8 @@ pub enum Kind {
     EarlierEntries = 25,
     /// The highest inode number that the kernel has been given.
     HighestInode = 26,
+    /// By inode: the version of the last commit in strict mode.
+    OwnVersion = 27,
 }
 
 /// Identifies an entry. Unused numbers are 0.

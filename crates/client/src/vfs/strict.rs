@@ -4,6 +4,7 @@
 
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
 use crate::content::tokens::{self, TokenFile, Write};
+use crate::handover::Loss;
 use crate::metadata::Xattrs;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
@@ -36,6 +37,8 @@ struct Handle {
     reported: AtomicU64,
     /// Those that predate it or that its `fsync` has reported.
     synced: AtomicU64,
+    /// The file's rollbacks at the open; `None` for a reader or an appender, which may continue.
+    rollbacks: Option<u64>,
 }
 
 impl Handles {
@@ -56,9 +59,10 @@ impl Handle {
         flags: OpenFlags,
         options: StrictOptions,
         file: Arc<TokenFile>,
-    ) -> Arc<Handle> {
+    ) -> Handle {
         let [reported, synced] = [file.losses(); 2].map(AtomicU64::new);
-        Arc::new(Handle { ino, creds, flags, options, file, reported, synced })
+        let rollbacks = (flags.write && !flags.append).then(|| file.rollbacks());
+        Handle { ino, creds, flags, options, file, reported, synced, rollbacks }
     }
 
     /// Fails once for each loss of buffered writes, if this handle can write.
@@ -149,6 +153,8 @@ impl Vfs {
                 // The server would refuse only the first write.
                 return Err(FsError::new(Code::ReadOnly, "snapshots are read-only"));
             }
+            // Only earlier handles are affected.
+            Box::pin(self.content.tokens.detect_rollback(ino)).await?;
         }
         if options.write_back && flags.write {
             // Only a commit clears these bits, and they must not apply to the new bytes.
@@ -164,7 +170,7 @@ impl Vfs {
         let opened = self.content.open(creds, ino, anchor).await?;
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let handle = Handle::new(ino, creds.clone(), flags, options, file);
-        self.strict.open.write().insert(opened.fh, handle);
+        self.strict.open.write().insert(opened.fh, Arc::new(handle));
         self.client.table().set_strict(opened.fh, flags);
         if flags.truncate
             && let Err(error) = self.truncate_strict(creds, ino, opened.fh, 0).await
@@ -184,7 +190,12 @@ impl Vfs {
     pub(super) fn restore_strict(&self, fh: u64, ino: Ino, creds: Credentials, flags: OpenFlags) {
         let (file, options) = (self.content.tokens.open(ino, false), StrictOptions::default());
         file.record_pages();
-        self.strict.open.write().insert(fh, Handle::new(ino, creds, flags, options, file));
+        let mut handle = Handle::new(ino, creds, flags, options, file);
+        if self.client.table().has_loss(fh, Loss::Writes) {
+            // No count of this daemon matches.
+            handle.rollbacks = handle.rollbacks.and(Some(u64::MAX));
+        }
+        self.strict.open.write().insert(fh, Arc::new(handle));
     }
 
     /// Removes a closed handle, if it is in strict mode.
@@ -240,6 +251,7 @@ impl Vfs {
             may_buffer: options.write_back && !mapped,
             durable: flags.sync,
             no_holes: options.no_holes,
+            rollbacks: handle.rollbacks,
         };
         let written = async {
             if !flags.write && !mapped {
@@ -284,9 +296,15 @@ impl Vfs {
         let synced = async {
             self.content.tokens.flush(&handle.file).await?;
             handle.check_losses_at_sync()?;
+            self.check_rollbacks(&handle).await?;
             self.client.flush().await
         };
         Some(synced.await)
+    }
+
+    async fn check_rollbacks(&self, handle: &Handle) -> Result<()> {
+        Box::pin(self.content.tokens.detect_rollback(handle.ino)).await?;
+        handle.file.check_rollbacks(handle.rollbacks)
     }
 
     /// Records that the kernel caches pages of a handle's file, if it is in strict mode. It does
@@ -303,6 +321,9 @@ impl Vfs {
         fh: u64,
         size: u64,
     ) -> Result<Attr> {
+        if let Some(handle) = self.strict.get(fh) {
+            self.check_rollbacks(&handle).await?;
+        }
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let attr = self.set_at_server(creds, ino, Some(fh), &set).await?;
         self.content.tokens.refused.replaced(ino, Range::new(size, u64::MAX));

@@ -6,6 +6,7 @@ use crate::client::Client;
 use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::task::{slot_or_error, try_join_all};
+use crate::handover::Kind;
 use crate::metadata::Key;
 use dfs_core::access::Credentials;
 use dfs_core::extent::{self, Extent, ObjectName, Source};
@@ -42,6 +43,7 @@ impl TokenCommitter {
         state.commits -= 1;
         state.committed += 1;
         state.own_version = state.own_version.max(committed?);
+        self.client.table().put(Kind::OwnVersion.of(file.ino.0), || state.own_version);
         Ok(())
     }
 

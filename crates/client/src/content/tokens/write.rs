@@ -34,6 +34,8 @@ pub(crate) struct Write<'a> {
     pub(crate) durable: bool,
     /// It must not begin past the end of the file.
     pub(crate) no_holes: bool,
+    /// For [`TokenFile::check_rollbacks`].
+    pub(crate) rollbacks: Option<u64>,
 }
 
 impl Tokens {
@@ -52,6 +54,7 @@ impl Tokens {
         let mut attempts = 0;
         loop {
             let permit = self.permit(Access { file, creds, mode: Mode::Write, range }).await?;
+            file.check_rollbacks(write.rollbacks)?;
             let range = within_limit(at.unwrap_or(permit.size), len)?;
             if write.no_holes && range.start > permit.size {
                 return Ok(false);
