@@ -69,11 +69,11 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         is_original: there.as_ref().is_some_and(|there| there.attr.ino == found.entry.ino),
         exists: there.is_some(),
     };
-    if let Some(conflict) = find_conflict(state).filter(|_| !args.force) {
-        return Err(explain(conflict, found, &target));
-    }
     if args.to.is_none() {
         require_same_file(found, &target, state)?;
+    }
+    if let Some(conflict) = find_conflict(state).filter(|_| !args.force) {
+        return Err(explain(conflict, found, &target));
     }
     let theirs = match &current {
         Some((path, _)) if !state.is_complete => Some(client.transfers().fetch(path).await?),
