@@ -2,6 +2,7 @@
 
 use crate::history::sh;
 use dfs_tests::relay::Relay;
+use dfs_tests::restarts::Keeper;
 use dfs_tests::server::Server;
 use dfs_tests::{programs, shell, sys, wait, world};
 use nix::libc::{EIO, EPERM, ESTALE, O_PATH};
@@ -151,7 +152,7 @@ fn regression_working_directory_does_not_become_another_with_its_number() {
         assert_eq!(waiting.within(LIMIT).unwrap_err().raw_os_error(), Some(EPERM));
         for is_restarted in [false, true] {
             if is_restarted {
-                a.daemon().kill();
+                Keeper::of(&a).kill();
             }
             sh(w, &server, "eventually cmp new a/other/f");
             for result in [std::fs::remove_file(format!("{dir}/f")), std::fs::write(&file, "junk")]
@@ -167,7 +168,7 @@ fn regression_working_directory_does_not_become_another_with_its_number() {
 fn regression_writer_does_not_continue_after_data_that_a_restore_has_lost() {
     world::run(LIMIT, |w| {
         let server = w.server();
-        let strict = w.mount_builder(&server, "b").option("mode=strict").start();
+        let strict = w.mount_builder(&server, "b").option("mode=strict").option("restart").start();
         let plain = w.mount(&server, "a");
         let files = [plain.at("1"), strict.at("2")].map(|path| File::create(path).unwrap());
         let save = |file: &File, at| file.write_all_at(b"x", at).and_then(|()| file.sync_all());
@@ -177,11 +178,37 @@ fn regression_writer_does_not_continue_after_data_that_a_restore_has_lost() {
         server.kill();
         sh(w, &server, "rm -r data; dfs restore copy data");
         server.start();
-        sh(w, &server, "dfs mkdir /new; eventually ls a/new b/new");
-        for file in &files {
-            assert_eq!(save(file, 2).unwrap_err().raw_os_error(), Some(EIO));
+        sh(w, &server, "dfs mkdir /new");
+        // The daemon restarts before and after it has noticed the loss.
+        for _ in 0..2 {
+            Keeper::of(&strict).kill();
+            sh(w, &server, "eventually ls a/new b/new; printf y 1<>a/1; printf y 1<>b/2");
+            for result in files.iter().flat_map(|file| [file.set_len(2), save(file, 2)]) {
+                assert_eq!(result.unwrap_err().raw_os_error(), Some(EIO));
+            }
         }
-        sh(w, &server, "test $(dfs cat /1 /2) = xx; echo y 1<>a/1; echo y 1<>b/2; cmp a/2 b/1");
+        sh(w, &server, "test $(dfs cat /1 /2) = yy");
+    });
+}
+
+#[test]
+fn regression_mount_returns_to_a_file_system_that_was_put_back() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let a = w.mount(&server, "a");
+        sh(w, &server, "dfs mkdir /original; chmod 751 a/; sync a/");
+        server.stop();
+        sh(w, &server, "mv data aside");
+        server.start();
+        sh(w, &server, "dfs mkdir /other; eventually ls a/other");
+        let other = sys::open(&a.at("other"), O_PATH).unwrap();
+        server.stop();
+        sh(w, &server, "rm -r data; cp -a aside data");
+        server.start();
+        sh(w, &server, "eventually ls a/original; mkdir a/original/d; sync a/original");
+        let made = std::fs::create_dir(format!("/proc/self/fd/{}/wrong", other.as_raw_fd()));
+        assert_eq!(made.unwrap_err().raw_os_error(), Some(ESTALE));
+        sh(w, &server, "test $(dfs ls /original | tr -d /) = d");
     });
 }
 

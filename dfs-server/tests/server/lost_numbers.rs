@@ -42,7 +42,12 @@ fn regression_client_is_refused_while_it_has_a_number_of_any_later_start_open() 
         let with_lost = starts.iter().map(|(ino, it)| (*ino, [&[u64::MAX], &it[..]].concat()));
         for (own, seen) in with_lost.chain(starts.clone()) {
             for &(ino, _) in &starts {
-                let known = KnownInodes { starts: seen.clone(), highest: ino, open: vec![ino] };
+                let known = KnownInodes {
+                    starts: seen.clone(),
+                    highest: ino,
+                    open: vec![ino],
+                    file_system_id: 0,
+                };
                 let (_, attached) = client.try_attach_knowing(Some(known)).await;
                 let expected = (ino > own).then_some(Code::NotPermitted);
                 assert_eq!(code(&attached), expected, "{ino} after {own}");

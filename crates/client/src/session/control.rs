@@ -4,8 +4,8 @@
 //! It has its own connection and runtime, so that neither bulk data nor a busy program can delay a
 //! renewal. Nothing it calls may wait for other requests of this client.
 
-use super::Session;
 use super::establish::{self, offset};
+use super::{Identity, Session};
 use crate::backoff::Backoff;
 use crate::transport::{self, Verb, jitter, session_client};
 use dfs_core::planted::{Fault, planted};
@@ -92,7 +92,7 @@ async fn run_session(session: &Session) {
         () = Box::pin(transport::keep(&session.server)) => {}
         _ = closing => {}
     }
-    close_session(session, &mut client).await;
+    close_session(session, session.identity(), &mut client).await;
 }
 
 /// Checks the clock periodically, even while the server is unreachable. Never returns.
@@ -129,8 +129,13 @@ async fn keep_stream_open(session: &Session, client: &mut SessionClient<Channel>
 }
 
 /// Closes the session. An unreachable server lets it expire.
-async fn close_session(session: &Session, client: &mut SessionClient<Channel>) {
-    let request = v1::CloseReq { caller: Some(caller(session)) };
+pub(super) async fn close_session(
+    session: &Session,
+    id: Identity,
+    client: &mut SessionClient<Channel>,
+) {
+    let caller = v1::Caller { sid: id.sid, epoch: id.epoch, ..v1::Caller::default() };
+    let request = v1::CloseReq { caller: Some(caller) };
     session.metrics.sent(Verb::Close);
     if timeout(CLOSE_TIMEOUT, client.close(request)).await.is_err() {
         tracing::debug!("closing the session timed out");
@@ -145,6 +150,11 @@ async fn renew_session(session: &Session, client: &mut SessionClient<Channel>) {
         session.metrics.sent(Verb::Establish);
         let clock = &*session.clock;
         match establish::once(client, &session.mount, &session.description, clock).await {
+            // Metadata that was put back can have an earlier session of this mount. Its stored
+            // replies would answer new requests with the same numbers.
+            Ok(granted) if granted.is_resumed && granted.identity != session.identity() => {
+                Box::pin(close_session(session, granted.identity, client)).await;
+            }
             Ok(granted) => {
                 let old = session.identity();
                 tracing::warn!(old = old.sid, new = granted.identity.sid, "new session");

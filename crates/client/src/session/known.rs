@@ -21,8 +21,8 @@ type InUse = Box<dyn Fn() -> Vec<Ino> + Send + Sync>;
 #[derive(Default)]
 pub(crate) struct Known {
     highest: AtomicU64,
-    /// `Attached.starts` of the last server that has admitted this client.
-    starts: Mutex<Option<Vec<u64>>>,
+    /// The file system and the starts of the last server that has admitted this client.
+    server: Mutex<Option<(u64, Vec<u64>)>>,
     reused: Arc<RwLock<Reused>>,
     in_use: OnceLock<InUse>,
 }
@@ -58,22 +58,24 @@ impl Known {
         if self.in_use().iter().any(|ino| reused.overlaps(Range::of_len(ino.0, 1))) {
             return Err(FsError::new(Code::Unavailable, "a waiting call uses a lost inode"));
         }
-        *self.starts.lock() = Some(attached.starts.clone());
+        *self.server.lock() = Some((attached.file_system_id, attached.starts.clone()));
         Ok(())
     }
 
     pub(super) fn report(&self, open: Vec<Ino>) -> Option<KnownInodes> {
-        let KnownInodes { starts, highest, .. } = self.summary()?;
+        let summary = self.summary()?;
         let open = open.into_iter().chain(self.in_use()).filter(|ino| is_allocated(*ino));
         let mut open = Vec::from_iter(open.map(|ino| ino.0));
         open.sort_unstable_by(|a, b| b.cmp(a));
         open.truncate(OPEN_MAX);
-        Some(KnownInodes { starts, highest: open.iter().copied().fold(highest, u64::max), open })
+        let highest = open.iter().copied().fold(summary.highest, u64::max);
+        Some(KnownInodes { highest, open, ..summary })
     }
 
     pub(super) fn summary(&self) -> Option<KnownInodes> {
-        let (starts, highest) = (self.starts.lock().clone()?, self.highest.load(Ordering::Relaxed));
-        Some(KnownInodes { starts, highest, open: Vec::new() })
+        let (file_system_id, starts) = self.server.lock().clone()?;
+        let highest = self.highest.load(Ordering::Relaxed);
+        Some(KnownInodes { starts, highest, open: Vec::new(), file_system_id })
     }
 
     pub(super) fn reused(&self) -> Vec<v1::Range> {
@@ -82,7 +84,7 @@ impl Known {
 
     /// Continues with the [`summary`](Self::summary) and the ranges of an earlier daemon.
     pub(super) fn inherit(&self, summary: &KnownInodes, reused: &[v1::Range]) {
-        *self.starts.lock() = Some(summary.starts.clone());
+        *self.server.lock() = Some((summary.file_system_id, summary.starts.clone()));
         self.reused.write().0.extend(reused.iter().map(|it| range_from(Some(*it))));
     }
 }

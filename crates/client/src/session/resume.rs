@@ -1,6 +1,7 @@
 //! Resumes the session of a killed daemon: briefly and without a control stream, or for good on a
 //! mount that outlives its daemon.
 
+use super::control::close_session;
 use super::establish::{self, SessionGrant};
 use super::{Identity, MountId, Session};
 use crate::clock::{Clock, SystemClock};
@@ -73,12 +74,18 @@ impl Session {
                     tracing::warn!(%error, "waiting for the server to continue the mount");
                 }
                 Err(error) if error.code == Code::NotPermitted => self.answered(Some(&error)),
+                // As in `renew_session`.
+                Ok(granted) if granted.is_resumed && granted.identity.sid != entry.sid => {
+                    let mut client = session_client(&self.server)?;
+                    Box::pin(close_session(self, granted.identity, &mut client)).await;
+                }
                 granted => break granted?,
             }
             tokio::time::sleep(if self.is_refused() { RETRY_REFUSED } else { RETRY }).await;
         };
         let (ours, found) = (self.file_system, granted.file_system);
-        if ours != found {
+        let was_attached = entry.known.as_ref().is_some_and(|it| it.file_system_id == found);
+        if ours != found && !was_attached {
             let text =
                 format!("the mount has file system {ours:016x}, but the server has {found:016x}");
             return Err(FsError::new(Code::Invalid, text));

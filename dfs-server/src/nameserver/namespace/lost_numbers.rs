@@ -7,6 +7,7 @@ use crate::nameserver::committer::starts::{self, Start};
 use crate::nameserver::state::State;
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::number_names::{HOME, INO_LIMIT};
+use dfs_core::identity::FileSystemId;
 use dfs_core::{Ino, Result};
 use dfs_proto::convert::range_to;
 use dfs_proto::v1::{self, KnownInodes};
@@ -65,6 +66,9 @@ impl LostNumbers {
     pub(super) async fn admit(&self, known: &KnownInodes) -> Result<Vec<v1::Range>> {
         if known.starts.contains(&self.state.starts.own.id) {
             return Ok(Vec::new());
+        }
+        if ![0, FileSystemId::of_key(&self.state.cookie_key).0].contains(&known.file_system_id) {
+            return self.check(Ino::ROOT.0 + 1, known.highest, &known.open).await;
         }
         // The client of an earlier release knows no start.
         let lowest = self.lowest_missed(|start, next| match known.starts.is_empty() {

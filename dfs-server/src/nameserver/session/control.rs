@@ -6,6 +6,7 @@ use crate::nameserver::state::machines::Machines;
 use crate::nameserver::state::outbox::Message;
 use crate::storage::metadata::Durability;
 use dfs_core::callback::{self, Key};
+use dfs_core::identity::FileSystemId;
 use dfs_core::session::{Effect, Event, LostItem};
 use dfs_core::{
     BootTime, Code, FsError, GrantId, Ino, Result, Seq, SessionId, grant, limits, negotiate,
@@ -131,6 +132,7 @@ impl Sessions {
             first_version: self.state.first_version,
             starts: self.state.starts.ids.clone(),
             reused,
+            file_system_id: FileSystemId::of_key(&self.state.cookie_key).0,
             ordered_calls: true,
             made_directories: true,
             made_symlinks: true,
