@@ -33,8 +33,8 @@ pub(crate) const REFUSALS: [(Code, &str); 2] = [
     (Code::NoSpace, "; a full server had kept it from being saved"),
 ];
 
-/// How the reason of an entry begins if its writes failed in strict mode.
-pub(crate) const STRICT_FAILURE: &str = "a write in strict mode failed";
+/// How the reason of an entry begins if its data was never in the cache.
+pub(crate) const WRITE_FAILURE: &str = "a mapped or buffered write failed";
 
 /// The origin of an entry and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq)]

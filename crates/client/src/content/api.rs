@@ -4,6 +4,7 @@
 use super::Content;
 use crate::types::{Fallocate, OpenFlags, Opened, Seek};
 use dfs_core::access::Credentials;
+use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 use dfs_proto::v1::UnsavedFile;
 
@@ -16,6 +17,7 @@ impl Content {
         let opened = self.opener.open(creds, ino, flags).await?;
         if flags.truncate {
             self.rescuer.supersede(ino);
+            self.tokens.refused.replaced(ino, Range::ALL);
         }
         Ok(opened)
     }
@@ -95,7 +97,16 @@ impl Content {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
-        self.writer.write_pages(fh, off, data, kill_suid).await
+        let handle = self.services.files.handles.get(fh)?;
+        let written = self.writer.write_pages(fh, off, data, kill_suid).await;
+        // The kernel drops the pages of a failed write.
+        if let Err(error) = &written
+            && handle.is_rolled_back()
+        {
+            let (ino, uid) = (handle.file.ino, handle.creds.uid);
+            Box::pin(self.tokens.refused.add(ino, uid, &[(off, data)], error)).await;
+        }
+        written
     }
 
     /// The non-blocking path of [`write`](Content::write); `None` if the write would have to wait.

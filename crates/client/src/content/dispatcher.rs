@@ -72,6 +72,7 @@ impl Dispatcher {
     pub(crate) fn rolled_back(&self, file: &File) {
         file.lock().rollbacks += 1;
         self.client.table().record_loss(Some(file.ino), Loss::Writes);
+        self.client.table().remove(Kind::Committed.of(file.ino.0));
     }
 
     /// Steps the state machine of a file's write lease and executes its effect.

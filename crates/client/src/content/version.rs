@@ -54,10 +54,10 @@ impl VersionTracker {
                 Some(_) => update.manifest(),
                 None => Manifest::new(there, update.attr.size),
             };
-            self.move_to(file, &view, manifest)?;
             if there < here {
                 self.dispatcher.rolled_back(file);
             }
+            self.move_to(file, &view, manifest)?;
         } else if let Some((part, extents)) = update.page.filter(|_| there == here) {
             view.manifest().record_extents(part, extents);
         }

@@ -76,6 +76,8 @@ pub enum Kind {
     HighestInode = 26,
     /// By inode: the version of the last commit in strict mode.
     OwnVersion = 27,
+    /// By inode: the same for an open file in the default mode.
+    Committed = 28,
 }
 
 /// Identifies an entry. Unused numbers are 0.

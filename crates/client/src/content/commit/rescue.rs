@@ -14,7 +14,7 @@ use crate::content::services::Services;
 use crate::pending::queue::fences::Origin;
 use crate::pending::queue::lost_lock;
 use crate::pending::replay::{OwnCommit, OwnCommits};
-use crate::recovered::{Meta, REFUSALS, RecoveryArea, STRICT_FAILURE};
+use crate::recovered::{Meta, REFUSALS, RecoveryArea, WRITE_FAILURE};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
@@ -289,7 +289,7 @@ impl Rescuer {
             if let Some((code, _)) = REFUSALS.iter().find(|(_, text)| reason.ends_with(text)) {
                 return Err(FsError::new(*code, reason));
             }
-            if reason.starts_with(STRICT_FAILURE) {
+            if reason.starts_with(WRITE_FAILURE) {
                 return Err(FsError::new(Code::Io, reason));
             }
         }

@@ -107,20 +107,18 @@ impl Handle {
         }
     }
 
-    /// As [`check_losses`](Self::check_losses). A writer also fails if its file was rolled back,
-    /// because it would continue after data that is gone.
-    pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
-        self.check_losses(to_write)?;
-        if to_write && !self.flags.append && self.file.lock().rollbacks > self.born.3 {
-            let text = format!("the server has lost earlier writes to inode {}", self.file.ino);
-            return Err(FsError::new(Code::Io, text));
-        }
-        Ok(())
+    /// Whether its writes would continue after data that the server has lost.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        !self.flags.append && self.file.lock().rollbacks > self.born.3
     }
 
     /// Fails permanently with `Io` if the owner's record locks were lost (PROTOCOL 2.3 step 7), or
-    /// if this handle's writes were moved to the recovery area (9.4).
-    pub(crate) fn check_losses(&self, to_write: bool) -> Result<()> {
+    /// if this handle's writes were moved to the recovery area (9.4) or rolled back.
+    pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
+        if to_write && self.is_rolled_back() {
+            let text = format!("the server has lost earlier writes to inode {}", self.file.ino);
+            return Err(FsError::new(Code::Io, text));
+        }
         let state = self.file.lock();
         let ino = self.file.ino;
         if self.is_stale.load(Ordering::Relaxed) {

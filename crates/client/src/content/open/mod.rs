@@ -288,7 +288,9 @@ impl Opener {
         let last = state.open == 0;
         state.closed &= !last;
         if last {
-            for kind in [handover::Kind::Linkable, handover::Kind::Version] {
+            for kind in
+                [handover::Kind::Linkable, handover::Kind::Version, handover::Kind::Committed]
+            {
                 self.services.client.table().remove_later(kind.of(file.ino.0));
             }
         }

@@ -1,11 +1,11 @@
-//! Data of files in strict mode that a program has written but the server has not accepted. Such a
+//! Mapped and buffered data that a program has written but the server has not accepted. Such a
 //! file must not replace another, also after its close.
 
 use super::file::TokenFile;
 use crate::client::Client;
 use crate::content::file::table::FileTable;
 use crate::content::services::Services;
-use crate::recovered::{Entry, Meta, REFUSALS, RecoveryArea, STRICT_FAILURE};
+use crate::recovered::{Entry, Meta, REFUSALS, RecoveryArea, WRITE_FAILURE};
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{FsError, Ino, Result};
 use parking_lot::Mutex;
@@ -129,7 +129,7 @@ impl Refused {
         let meta = Meta {
             path: self.client.metadata.last_path(ino),
             uid,
-            reason: format!("{STRICT_FAILURE}: {error}{ending}"),
+            reason: format!("{WRITE_FAILURE}: {error}{ending}"),
             time: self.client.clock.wall(),
         };
         let (name, dirty, local) = Default::default();

@@ -237,8 +237,7 @@ impl Writer {
                 self.services.leases.update_append_flag(file, &lease_request).await?;
             }
             self.check_quota(file, at, data.len() as u64).await?;
-            let usable = if is_page { handle.check_losses(true) } else { handle.usable(true) };
-            usable.and(place.as_deref().map_or(Ok(()), Place::check))?;
+            handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
             let staged = match at {
                 WritePosition::End => {
                     let _gate = file.gate.write().await;

@@ -238,7 +238,6 @@ impl FileTable {
     /// The handle, if it may write. One that was opened under a lost lock may not.
     pub(crate) fn writable_handle(&self, fh: u64) -> Result<Arc<Handle>> {
         let handle = self.writeback_handle(fh)?;
-        handle.usable(true)?;
         if self.client.pending.queue.is_fenced(handle.origin) {
             Err(lost_lock())
         } else {
@@ -252,7 +251,7 @@ impl FileTable {
         if !handle.flags.write {
             return Err(FsError::new(Code::BadHandle, "not open for writing"));
         }
-        handle.check_losses(true)?;
+        handle.usable(true)?;
         Ok(handle)
     }
 
