@@ -130,6 +130,7 @@ impl Session for Services {
         let caller = self.caller(&req);
         self.answer("reclaim", req.identity(), async {
             self.peer.is_known()?;
+            require!(!self.peer.is_over(), SessionExpired, "the client's access has ended");
             // `caller` has no session if that has ended.
             let (sid, open) = (SessionId(req.caller().sid), req.open.clone());
             let (history, returning) =

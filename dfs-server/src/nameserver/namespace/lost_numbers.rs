@@ -21,7 +21,7 @@ const GAP: u64 = 1 << 28;
 /// A mount's numbers count up to this far above the first of this start, which bounds its effect.
 const REPORTED_MAX: u64 = 4 * GAP;
 /// Further lost inodes that a mount has open count as reused.
-const LOOKUPS_MAX: usize = 65_536;
+const LOOKUPS_MAX: usize = 1024;
 /// The name of [`Start::ino`] of the first start at [`HOME`].
 const HOME_INO: &str = "home_ino";
 
