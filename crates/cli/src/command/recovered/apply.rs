@@ -11,9 +11,6 @@ use tokio::sync::mpsc;
 
 /// Permissions of a file that has to be recreated.
 const MODE: u32 = 0o600;
-/// Versions that are closer than this are from one run of the server, because each run begins its
-/// versions at its time in nanoseconds.
-const VERSIONS_OF_A_RUN: u64 = 1_000_000;
 
 /// A reason not to write a recovered file back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,8 +66,15 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         is_original: there.as_ref().is_some_and(|there| there.attr.ino == found.entry.ino),
         exists: there.is_some(),
     };
-    if args.to.is_none() {
-        require_same_file(found, &target, state)?;
+    let doubt = current.as_ref().and_then(|(path, it)| Some((path, found.doubt(path, it)?)));
+    // An unrelated file must not make the data readable.
+    let mode = current.as_ref().filter(|_| doubt.is_none()).map(|(_, it)| it.attr.mode & 0o777);
+    match doubt {
+        Some((path, doubt)) if args.to.is_none() => {
+            return Err(Failure::new(path, doubt).hint("name the destination with --to"));
+        }
+        Some((path, doubt)) if !state.is_complete => eprintln!("dfs: {path}: {doubt}"),
+        _ => {}
     }
     if let Some(conflict) = find_conflict(state).filter(|_| !args.force) {
         return Err(explain(conflict, found, &target));
@@ -81,7 +85,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     };
     let header = Header {
         size: found.entry.size,
-        mode: current.as_ref().map_or(MODE, |(_, entry)| entry.attr.mode & 0o777),
+        mode: mode.unwrap_or(MODE),
         mtime: found.entry.meta.time,
         // Never overwrite a concurrent change, even with `--force`.
         if_version: Some(there.as_ref().map_or(0, version)),
@@ -112,17 +116,6 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     Ok(())
 }
 
-/// A server that has lost a file may have given its inode number to another since its restart.
-fn require_same_file(found: &RecoveredFile, target: &TreePath, state: ApplyState) -> Result<()> {
-    let original = TreePath::new(b"", &found.path());
-    let is_same_run = |current: u64| current.wrapping_sub(state.base) < VERSIONS_OF_A_RUN;
-    if *target == original || state.current.is_none_or(is_same_run) {
-        return Ok(());
-    }
-    let text = format!("has the inode number that {original} had, but may be another file");
-    Err(Failure::new(target, text).hint("name the destination with --to"))
-}
-
 fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Failure {
     let name = &found.entry.name;
     match conflict {
@@ -135,9 +128,8 @@ fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Fail
             let bytes = found.missing().iter().map(|range| range.len()).sum();
             let bytes = dfs_paths::text::size(bytes);
             let text = format!("{bytes} were not in the cache, and the file has changed since");
-let hint = "--force takes them from the current file, or writes zeros if it was deleted";
-found.failure(text)
-                .hint(hint)
+            let hint = "--force takes them from the current file, or writes zeros if it was deleted";
+            found.failure(text).hint(hint)
         }
     }
 }

@@ -16,6 +16,10 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+/// Versions that are closer than this are from one run of the server, because each run begins its
+/// versions at its time in nanoseconds.
+const VERSIONS_OF_A_RUN: u64 = 1_000_000;
+
 /// A recovered file.
 pub struct RecoveredFile {
     /// Its record in the recovery area.
@@ -68,6 +72,16 @@ impl RecoveredFile {
                 .hint("specify the server with --server")
         })?;
         Client::connect(&source.server, "recovered").await
+    }
+
+    /// Why the result of [`current`](Self::current) is doubtful, if it is. A server that has lost a
+    /// file may have given its inode number to another since its restart.
+    pub(super) fn doubt(&self, path: &TreePath, current: &ServerEntry) -> Option<String> {
+        let (original, base) = (TreePath::new(b"", &self.path()), self.entry.base_ver);
+        let is_same_run = current.attr.content_ver.wrapping_sub(base) < VERSIONS_OF_A_RUN;
+        let is_same = *path == original || base > 0 && is_same_run;
+        (!is_same)
+            .then(|| format!("has the inode number that {original} had, but may be another file"))
     }
 
     /// Finds the current file on the server, even if it was renamed. `None` if it was deleted.

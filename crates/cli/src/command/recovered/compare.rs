@@ -9,8 +9,10 @@ use dfs_paths::progress::Progress;
 use dfs_paths::text;
 use dfs_paths::transfer::attributes::Attributes;
 use dfs_paths::transfer::{PIECES_AHEAD, partial, receive};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 
 /// Compares a recovered file with the current file on the server, using diff(1).
@@ -20,6 +22,9 @@ pub async fn run(found: &RecoveredFile) -> Result<()> {
         let hint = format!("`dfs recovered show {}` prints what was recovered", found.entry.name);
         return Err(found.failure("the original file is not on the server").hint(hint));
     };
+    if let Some(doubt) = found.doubt(&path, &entry) {
+        eprintln!("dfs: {path}: {doubt}");
+    }
     let dir = tempfile::tempdir().about("diff")?;
     let (current, recovered) = (dir.path().join("today"), dir.path().join("recovered"));
     let mut content = client.transfers().fetch(&path).await?;
@@ -40,6 +45,8 @@ pub async fn run(found: &RecoveredFile) -> Result<()> {
     match compared.code() {
         // diff exits with 0 for equal files and with 1 for different ones.
         Some(0 | 1) => Ok(()),
+        // The reader has closed the pipe.
+        None if compared.signal() == Some(SignalKind::pipe().as_raw_value()) => Ok(()),
         _ => Err(Failure::new("diff", text::safe(compared.to_string().as_bytes()))),
     }
 }
