@@ -1,7 +1,7 @@
 //! `dfs backup` into a bucket, and of a server with a bucket.
 
 use super::gateway::Mode;
-use super::site::{LIMIT, STEP, Site, URL, until_copied};
+use super::site::{LIMIT, STEP, Site, URL, metric, until_copied};
 use dfs_tests::{wait, world};
 
 const BACKUP: &str = "s3://test/backup --key-file key";
@@ -16,6 +16,7 @@ fn generations_in_a_bucket_are_restored_verified_repaired_and_expired() {
         site.fill(w.mount(&names, "a").path());
         site.sh(&names, &format!("dfs backup {BACKUP}"));
         let objects = site.s3.keys("/objects/");
+        let inodes = metric(&names, "inodes");
         let second = site.sh(&names, &format!("dfs rm /tree/large; dfs backup {BACKUP}"));
         assert!(
             second.contains("KiB of it new") && site.s3.keys("/objects/") == objects,
@@ -33,6 +34,7 @@ fn generations_in_a_bucket_are_restored_verified_repaired_and_expired() {
         let other = w.server_builder().data(&w.dir().join("other")).start();
         site.fails(&other, &format!("dfs backup --force {BACKUP}"), "is a backup of file system");
         site.refused(&format!("--data old2 --bucket {BACKUP}"), "holds a backup");
+        wait::until_true(STEP, "the removed file is freed", || metric(&names, "inodes") < inodes);
         site.sh(
             &names,
             &format!("dfs backup {BACKUP} --keep-last 0 --keep-daily 0 --keep-weekly 0"),
