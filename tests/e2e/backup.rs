@@ -1,12 +1,13 @@
 //! Backup and restore while clients are mounted.
 
+mod writers;
+
 use crate::history::sh;
-use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::relay::Relay;
 use dfs_tests::restarts::Keeper;
 use dfs_tests::server::Server;
 use dfs_tests::{programs, shell, sys, wait, world};
-use nix::libc::{EIO, EPERM, ESTALE, O_PATH, O_RDWR};
+use nix::libc::{EPERM, ESTALE, O_PATH};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -166,56 +167,6 @@ fn regression_working_directory_does_not_become_another_with_its_number() {
 }
 
 #[test]
-fn regression_writer_does_not_continue_after_data_that_a_restore_has_lost() {
-    world::run(LIMIT, |w| {
-        let server = w.server();
-        let strict = w.mount_builder(&server, "b").option("mode=strict").option("restart").start();
-        let plain = w.mount_builder(&server, "a").option("restart").start();
-        let files = [plain.at("1"), strict.at("2")].map(|path| File::create(path).unwrap());
-        let save = |file: &File, at| file.write_all_at(b"x", at).and_then(|()| file.sync_all());
-        files.iter().for_each(|file| save(file, 0).unwrap());
-        sh(w, &server, "dfs backup copy");
-        files.iter().for_each(|file| save(file, 1).unwrap());
-        server.kill();
-        sh(w, &server, "rm -r data; dfs restore copy data");
-        // Before the index of its cache has the last version.
-        Keeper::of(&plain).kill();
-        server.start();
-        sh(w, &server, "dfs mkdir /new");
-        // The daemon restarts before and after it has noticed the loss.
-        for _ in 0..2 {
-            Keeper::of(&strict).kill();
-            sh(w, &server, "eventually ls a/new b/new; printf y 1<>a/1; printf y 1<>b/2");
-            for result in files.iter().flat_map(|file| [file.set_len(2), save(file, 2)]) {
-                assert_eq!(result.unwrap_err().raw_os_error(), Some(EIO));
-            }
-        }
-        sh(w, &server, "test $(dfs cat /1 /2) = yy");
-    });
-}
-
-#[test]
-fn regression_stores_to_a_file_that_was_rolled_back_move_to_the_recovery_area() {
-    world::run(LIMIT, |w| {
-        let server = w.server();
-        let a = w.mount(&server, "a");
-        sh(w, &server, "printf old > a/f; sync a/f; dfs backup copy");
-        let file = sys::open(&a.at("f"), O_RDWR).unwrap();
-        let mut mapping = Mapping::new(&file, 3, Sharing::Shared, false).unwrap();
-        mapping.put(0, b"L");
-        mapping.sync().unwrap();
-        server.kill();
-        sh(w, &server, "rm -r data; dfs restore copy data");
-        server.start();
-        sh(w, &server, "eventually grep -qx old a/f");
-        mapping.put(1, b"X");
-        assert_eq!(mapping.sync().unwrap_err().raw_os_error(), Some(EIO));
-        assert_eq!(file.write_all_at(b"Y", 2).unwrap_err().raw_os_error(), Some(EIO));
-        sh(w, &server, "test $(dfs cat /f) = old; grep -qx oXd cache-a/recovered/*.data");
-    });
-}
-
-#[test]
 fn regression_mount_returns_to_a_file_system_that_was_put_back() {
     world::run(LIMIT, |w| {
         let server = w.server();
@@ -255,6 +206,8 @@ fn regression_recovered_data_is_not_applied_to_another_file_with_its_number() {
             entry=$(basename cache-a/recovered/*.txt .txt)
             refused 'may be another file' dfs recovered apply --force --cache cache-a $entry
             dfs recovered apply --to /lost --cache cache-a $entry
+            test $(stat -c %a a/lost) = 600
+            dfs recovered diff --cache cache-a $entry 2>&1 | grep 'may be another file'
             dfs cat /other | cmp new; test $(dfs cat /lost) = unsaved";
         sh(w, &server, script);
     });

@@ -2,12 +2,13 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// Forwards connections until the process ends.
 pub struct Relay {
     address: SocketAddr,
+    target: Arc<Mutex<SocketAddr>>,
     counts: Arc<Counts>,
 }
 
@@ -22,12 +23,13 @@ impl Relay {
     /// Listens on a free loopback port, and forwards to `target`.
     pub fn to(target: SocketAddr) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").expect("cannot listen");
-        let relay = Relay { address: listener.local_addr().unwrap(), counts: Arc::default() };
+        let (address, target) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(target)));
+        let relay = Relay { address, target: target.clone(), counts: Arc::default() };
         let counts = relay.counts.clone();
         std::thread::spawn(move || {
             for near in listener.incoming().flatten() {
                 let number = counts.accepted.fetch_add(1, Ordering::SeqCst);
-                let Ok(far) = TcpStream::connect(target) else { continue };
+                let Ok(far) = TcpStream::connect(*target.lock().unwrap()) else { continue };
                 for (from, to) in [(&near, &far), (&far, &near)] {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
                     let counts = counts.clone();
@@ -48,6 +50,12 @@ impl Relay {
     pub fn silence(&self) {
         let accepted = self.counts.accepted.load(Ordering::SeqCst);
         self.counts.silent_below.store(accepted, Ordering::SeqCst);
+    }
+
+    /// Silences the open connections, and forwards new ones to `target`.
+    pub fn redirect(&self, target: SocketAddr) {
+        *self.target.lock().unwrap() = target;
+        self.silence();
     }
 
     /// Silences new connections too, until the next [`silence`](Relay::silence).

@@ -1,6 +1,7 @@
 //! The interface between the metadata layer and the content (file data) layer.
 
 use dfs_core::attr::Attr;
+use dfs_core::range::RangeSet;
 use dfs_core::{Ino, Result};
 use dfs_proto::v1;
 use std::future::Future;
@@ -49,6 +50,8 @@ pub trait ContentHooks: Send + Sync {
     fn revoked(&self, revoked: v1::Revoked);
     /// A grant or the record locks of an inode were lost while the session was disconnected.
     fn lost(&self, lost: v1::Lost);
+    /// The server does not have these content versions.
+    fn versions_lost(&self, _lost: &RangeSet) {}
     /// The limits of a quota have changed.
     fn quotas_changed(&self) {}
     /// There is a new session: nothing of the old one is held, unsaved work must be rescued.

@@ -2,10 +2,13 @@
 //! it.
 
 use super::Content;
+use super::file::pages::Pages;
+use super::version::cache_full;
+use crate::interrupt;
 use crate::types::{Fallocate, OpenFlags, Opened, Seek};
 use dfs_core::access::Credentials;
 use dfs_core::range::Range;
-use dfs_core::{Ino, Result};
+use dfs_core::{Code, Ino, Result};
 use dfs_proto::v1::UnsavedFile;
 
 impl Content {
@@ -98,15 +101,23 @@ impl Content {
         kill_suid: bool,
     ) -> Result<usize> {
         let handle = self.services.files.handles.get(fh)?;
-        let written = self.writer.write_pages(fh, off, data, kill_suid).await;
-        // The kernel drops the pages of a failed write.
-        if let Err(error) = &written
-            && handle.is_rolled_back()
+        let (ino, refused) = (handle.file.ino, &self.tokens.refused);
+        // The kernel does not repeat a failed write of a page, which has the stores of all processes.
+        // The request names whichever thread has started it, even that of a killed daemon.
+        let error = match interrupt::shield(self.writer.stage_pages(fh, off, data, kill_suid)).await
         {
-            let (ino, uid) = (handle.file.ino, handle.creds.uid);
-            Box::pin(self.tokens.refused.add(ino, uid, &[(off, data)], error)).await;
-        }
-        written
+            Ok(len) if len == data.len() => {
+                refused.replaced(ino, Range::of_len(off, len as u64));
+                return self.writer.commit_pages(&handle).await.map(|()| len);
+            }
+            Ok(_) => cache_full(),
+            Err(error) if error.code == Code::BadHandle => return Err(error),
+            Err(error) => error,
+        };
+        Box::pin(refused.add(ino, handle.creds.uid, &[(off, data)], &error)).await;
+        // The next open must not see the stores.
+        handle.file.lock().pages = Pages::Mixed;
+        Err(error)
     }
 
     /// The non-blocking path of [`write`](Content::write); `None` if the write would have to wait.

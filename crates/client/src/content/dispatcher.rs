@@ -68,13 +68,6 @@ impl Dispatcher {
         self.handler.upgrade().expect("every caller keeps the content layer alive")
     }
 
-    /// Fails the present writers of a file that went back to an earlier version.
-    pub(crate) fn rolled_back(&self, file: &File) {
-        file.lock().rollbacks += 1;
-        self.client.table().record_loss(Some(file.ino), Loss::Writes);
-        self.client.table().remove(Kind::Committed.of(file.ino.0));
-    }
-
     /// Steps the state machine of a file's write lease and executes its effect.
     pub(crate) fn step(&self, file: &Arc<File>, event: Event) {
         self.step_locked(file, &mut file.lock(), event);

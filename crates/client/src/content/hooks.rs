@@ -8,6 +8,7 @@ use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event, InodeState};
 use dfs_core::limits::LEASE_HOLD_MIN_APPEND;
 use dfs_core::planted::{Fault, planted};
+use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Fence, GrantId, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::time::Duration;
@@ -115,6 +116,16 @@ impl ContentHooks for Content {
                 }
             }
             Some(v1::lost::What::Locks(false)) | None => {}
+        }
+    }
+
+    fn versions_lost(&self, lost: &RangeSet) {
+        for file in self.services.files.all() {
+            let mut state = file.lock();
+            let version = state.view.working.version();
+            if lost.overlaps(Range::of_len(version, 1)) {
+                state.lost_version = Some(version);
+            }
         }
     }
 

@@ -35,7 +35,8 @@ impl Services {
         let dispatcher = Dispatcher::new(&client, &files, &remote, handler);
         let page_cache = PageCache::new(&client);
         let passthrough = Passthrough::new(&client, &files, &page_cache);
-        let versions = VersionTracker::new(&cache, &files, &remote, &dispatcher, &page_cache);
+        let versions =
+            VersionTracker::new(&client, &cache, &files, &remote, &dispatcher, &page_cache);
         let leases = LeaseManager::new(&client, &remote, &dispatcher, &versions);
         Arc::new(Services {
             client,

@@ -72,7 +72,7 @@ impl Inherited {
             open.entry(file.ino).or_default().push((fh, entry));
         }
         let keys = |kind| table.all::<()>(kind).into_iter().map(|(key, ())| key);
-        let marks = keys(Kind::StalePages).chain(keys(Kind::Version)).chain(keys(Kind::Committed));
+        let marks = keys(Kind::StalePages).chain(keys(Kind::Version));
         // The kernel drops the pages of the other files at their next open.
         marks.filter(|key| !open.contains_key(&Ino(key.1))).for_each(|key| table.remove(key));
         Ok(Inherited { content, unsaved, open })
@@ -163,12 +163,6 @@ impl Inherited {
             sleep(RETRY).await;
         };
         if let Ok(file) = &file {
-            if let Some(own) = table.get::<u64>(Kind::Committed.of(ino.0))
-                && own < services.client.session.first_version()
-                && !services.client.attr(ino).await.is_ok_and(|attr| attr.content_ver >= own)
-            {
-                services.dispatcher.rolled_back(file);
-            }
             let size = file.view().working.size();
             file.lock().shown_size = size;
             // A kernel that cannot resend has failed the writes in progress, but kept their pages.

@@ -6,6 +6,7 @@
 //! this module.
 
 use crate::cache::{Cache, WorkingFile};
+use crate::client::Client;
 use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
 use crate::content::file::manifest::Manifest;
@@ -29,6 +30,7 @@ pub(crate) const REFETCHES: usize = 3;
 component! {
     /// Tracks the version and the extents of files.
     pub(crate) struct VersionTracker {
+        client: Arc<Client>,
         cache: Arc<Cache>,
         files: Arc<FileTable>,
         remote: Arc<Remote>,
@@ -45,7 +47,7 @@ impl VersionTracker {
         let gate = file.gate.write().await;
         let view = file.view();
         let (here, there) = (view.working.version(), update.attr.content_ver);
-        let replaced = update.replaces(here);
+        let replaced = update.replaces(here) || there != here && file.lock().is_lost();
         if replaced {
             if !self.may_move(file) {
                 return Ok(false);
@@ -55,7 +57,7 @@ impl VersionTracker {
                 None => Manifest::new(there, update.attr.size),
             };
             if there < here {
-                self.dispatcher.rolled_back(file);
+                self.client.session.rollbacks.went_back(file.ino, here);
             }
             self.move_to(file, &view, manifest)?;
         } else if let Some((part, extents)) = update.page.filter(|_| there == here) {
@@ -89,6 +91,7 @@ impl VersionTracker {
         manifest: Manifest,
     ) -> Result<()> {
         let (ver, size) = (manifest.ver(), manifest.size());
+        self.client.session.rollbacks.saw(file.ino, ver);
         let (old_size, mark) = (view.working.size(), self.page_cache.mark_stale(file));
         {
             let mut state = file.lock();

@@ -120,6 +120,7 @@ impl Table {
 
     pub(crate) fn remove_file(&self, fh: u64) {
         self.remove(Kind::File.of(fh));
+        self.remove_later(Kind::Base.of(fh));
         for loss in [Loss::Writes, Loss::Everything] {
             self.remove_later(Key(Kind::Lost, fh, loss as u64));
         }

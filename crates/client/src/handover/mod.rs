@@ -74,10 +74,8 @@ pub enum Kind {
     EarlierEntries = 25,
     /// The highest inode number that the kernel has been given.
     HighestInode = 26,
-    /// By inode: the version of the last commit in strict mode.
-    OwnVersion = 27,
-    /// By inode: the same for an open file in the default mode.
-    Committed = 28,
+    /// By handle: the content version that its writes build on.
+    Base = 29,
 }
 
 /// Identifies an entry. Unused numbers are 0.

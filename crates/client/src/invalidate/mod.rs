@@ -13,6 +13,7 @@ use crate::pending::creates::PendingCreate;
 use crate::session::Events;
 use dfs_core::attr::Kind;
 use dfs_core::planted::{Fault, planted};
+use dfs_core::range::RangeSet;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
@@ -97,6 +98,12 @@ impl Events for Client {
     fn revoked(&self, revoked: v1::Revoked) {
         if let Some(hooks) = self.hooks() {
             hooks.revoked(revoked);
+        }
+    }
+
+    fn versions_lost(&self, lost: &RangeSet) {
+        if let Some(hooks) = self.hooks() {
+            hooks.versions_lost(lost);
         }
     }
 

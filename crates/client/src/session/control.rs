@@ -9,12 +9,13 @@ use super::{Identity, Session};
 use crate::backoff::Backoff;
 use crate::transport::{self, Verb, jitter, session_client};
 use dfs_core::planted::{Fault, planted};
+use dfs_core::range::RangeSet;
 use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::from_client::Kind as Say;
 use dfs_proto::v1::from_server::Kind as Hear;
 use dfs_proto::v1::session_client::SessionClient;
-use dfs_proto::{status, v1};
+use dfs_proto::{convert, status, v1};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -256,6 +257,10 @@ impl<'a> Stream<'a> {
                 return Err(FsError::new(Code::Unavailable, text));
             }
         };
+        let lost = attached.lost_versions.iter().map(|it| convert::range_from(Some(*it)));
+        let lost = RangeSet::from_iter(lost);
+        self.session.events().inspect(|events| events.versions_lost(&lost));
+        self.session.rollbacks.attached(lost, attached.first_version);
         self.session.known.admitted(&attached, &open)?;
         self.settle(attached).await?;
         self.attached = true;
@@ -267,6 +272,11 @@ impl<'a> Stream<'a> {
     async fn settle(&mut self, attached: v1::Attached) -> Result<()> {
         let (restarted, restated) = {
             let mut state = self.session.state();
+            let last = state.attached.starts.first();
+            if last.is_some() && last != attached.starts.first() {
+                // The start of an earlier copy can repeat an epoch.
+                (state.leader_epoch, state.reclaimed_epoch) = (0, 0);
+            }
             // A lower epoch means that the data directory was replaced by an earlier copy.
             let other = attached.leader_epoch != state.leader_epoch;
             let restated = attached.leader_epoch == state.reclaimed_epoch;

@@ -1,5 +1,6 @@
 //! The interface through which a session notifies its client.
 
+use dfs_core::range::RangeSet;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use std::sync::Arc;
@@ -42,6 +43,8 @@ pub trait Events: Send + Sync {
     fn open_inodes(&self) -> Vec<Ino> {
         Vec::new()
     }
+    /// The server does not have these content versions.
+    fn versions_lost(&self, _lost: &RangeSet) {}
     /// The server has accepted a control stream.
     fn attached(&self) {}
     /// The control thread's periodic tick, for housekeeping.

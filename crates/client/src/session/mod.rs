@@ -15,6 +15,7 @@ pub(crate) mod ops;
 pub mod outbox;
 mod reclaim;
 mod resume;
+pub(crate) mod rollbacks;
 
 use crate::clock::Clock;
 use crate::config::{Address, Config, RetryPolicy};
@@ -112,6 +113,7 @@ pub struct Session {
     began: OnceLock<Instant>,
     pub(crate) table: Table,
     pub(crate) known: known::Known,
+    pub(crate) rollbacks: rollbacks::Rollbacks,
 }
 
 impl Session {
@@ -171,6 +173,7 @@ impl Session {
             metrics,
             table: Table::default(),
             known: Default::default(),
+            rollbacks: Default::default(),
         }
     }
 

@@ -4,8 +4,8 @@
 
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
 use crate::content::tokens::{self, TokenFile, Write};
-use crate::handover::Loss;
 use crate::metadata::Xattrs;
+use crate::session::rollbacks::Base;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::history::view::is_old;
@@ -37,8 +37,8 @@ struct Handle {
     reported: AtomicU64,
     /// Those that predate it or that its `fsync` has reported.
     synced: AtomicU64,
-    /// The file's rollbacks at the open; `None` for a reader or an appender, which may continue.
-    rollbacks: Option<u64>,
+    /// `None` for a reader.
+    base: Option<Arc<Base>>,
 }
 
 impl Handles {
@@ -59,10 +59,14 @@ impl Handle {
         flags: OpenFlags,
         options: StrictOptions,
         file: Arc<TokenFile>,
+        base: Option<Arc<Base>>,
     ) -> Handle {
         let [reported, synced] = [file.losses(); 2].map(AtomicU64::new);
-        let rollbacks = (flags.write && !flags.append).then(|| file.rollbacks());
-        Handle { ino, creds, flags, options, file, reported, synced, rollbacks }
+        Handle { ino, creds, flags, options, file, reported, synced, base }
+    }
+
+    fn check_base(&self) -> Result<()> {
+        self.base.as_deref().map_or(Ok(()), Base::check)
     }
 
     /// Fails once for each loss of buffered writes, if this handle can write.
@@ -153,8 +157,6 @@ impl Vfs {
                 // The server would refuse only the first write.
                 return Err(FsError::new(Code::ReadOnly, "snapshots are read-only"));
             }
-            // Only earlier handles are affected.
-            Box::pin(self.content.tokens.detect_rollback(ino)).await?;
         }
         if options.write_back && flags.write {
             // Only a commit clears these bits, and they must not apply to the new bytes.
@@ -169,7 +171,9 @@ impl Vfs {
             OpenFlags { read, execute, direct: true, strict: true, ..OpenFlags::default() };
         let opened = self.content.open(creds, ino, anchor).await?;
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
-        let handle = Handle::new(ino, creds.clone(), flags, options, file);
+        let version = self.client.metadata.attr(ino).map_or(0, |attr| attr.content_ver);
+        let base = self.content.services.files.register_writer(opened.fh, flags, version);
+        let handle = Handle::new(ino, creds.clone(), flags, options, file, base);
         self.strict.open.write().insert(opened.fh, Arc::new(handle));
         self.client.table().set_strict(opened.fh, flags);
         if flags.truncate
@@ -190,11 +194,8 @@ impl Vfs {
     pub(super) fn restore_strict(&self, fh: u64, ino: Ino, creds: Credentials, flags: OpenFlags) {
         let (file, options) = (self.content.tokens.open(ino, false), StrictOptions::default());
         file.record_pages();
-        let mut handle = Handle::new(ino, creds, flags, options, file);
-        if self.client.table().has_loss(fh, Loss::Writes) {
-            // No count of this daemon matches.
-            handle.rollbacks = handle.rollbacks.and(Some(u64::MAX));
-        }
+        let base = self.content.services.files.register_writer(fh, flags, 0);
+        let handle = Handle::new(ino, creds, flags, options, file, base);
         self.strict.open.write().insert(fh, Arc::new(handle));
     }
 
@@ -251,7 +252,8 @@ impl Vfs {
             may_buffer: options.write_back && !mapped,
             durable: flags.sync,
             no_holes: options.no_holes,
-            rollbacks: handle.rollbacks,
+            is_mapped: mapped,
+            base: handle.base.as_deref(),
         };
         let written = async {
             if !flags.write && !mapped {
@@ -287,7 +289,7 @@ impl Vfs {
     pub(super) async fn flush_strict(&self, fh: u64) -> Result<()> {
         let Some(handle) = self.strict.get(fh).filter(|it| it.flags.write) else { return Ok(()) };
         self.content.tokens.flush(&handle.file).await?;
-        handle.check_losses_at_close()
+        handle.check_losses_at_close().and(handle.check_base())
     }
 
     /// fsync(2), if the handle is in strict mode.
@@ -296,15 +298,10 @@ impl Vfs {
         let synced = async {
             self.content.tokens.flush(&handle.file).await?;
             handle.check_losses_at_sync()?;
-            self.check_rollbacks(&handle).await?;
-            self.client.flush().await
+            self.client.flush().await?;
+            handle.check_base()
         };
         Some(synced.await)
-    }
-
-    async fn check_rollbacks(&self, handle: &Handle) -> Result<()> {
-        Box::pin(self.content.tokens.detect_rollback(handle.ino)).await?;
-        handle.file.check_rollbacks(handle.rollbacks)
     }
 
     /// Records that the kernel caches pages of a handle's file, if it is in strict mode. It does
@@ -321,11 +318,14 @@ impl Vfs {
         fh: u64,
         size: u64,
     ) -> Result<Attr> {
-        if let Some(handle) = self.strict.get(fh) {
-            self.check_rollbacks(&handle).await?;
-        }
+        let check_base = || self.strict.get(fh).map_or(Ok(()), |handle| handle.check_base());
+        self.client.session.gate().await?;
+        check_base()?;
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let attr = self.set_at_server(creds, ino, Some(fh), &set).await?;
+        self.client.session.rollbacks.saw(ino, attr.content_ver);
+        // The request may have waited for a restored server.
+        check_base()?;
         self.content.tokens.refused.replaced(ino, Range::new(size, u64::MAX));
         Ok(attr)
     }

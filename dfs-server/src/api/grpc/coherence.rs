@@ -317,6 +317,7 @@ impl Coherence for Services {
         self.serve("rescue", req, |req| async move {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             let fence = Fence(req.fence);
+            self.server.history.returning.check_rescue(ino, req.base_ver, fence)?;
             let grant = self.server.leases.rescue(&caller, ino, req.base_ver, fence).await?;
             let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
             let found = Found { attr, content: None, data: None, promised };

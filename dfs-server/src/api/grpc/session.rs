@@ -34,10 +34,10 @@ impl Services {
         if !self.peer.has_session(&self.server, SessionId(attach.sid)) {
             fail!(SessionExpired, "session {} does not belong to {}", attach.sid, self.peer.name());
         }
-        let mut reused = Vec::new();
+        let mut losses = Default::default();
         if let Some(known) = attach.known.take() {
             let (history, sid) = (self.server.history.clone(), SessionId(attach.sid));
-            reused = detached(async move { history.returning.admit(sid, &known).await }).await?;
+            losses = detached(async move { history.returning.admit(sid, &known).await }).await?;
         }
         self.peer.limit(&mut attach.features);
         let stores = match (&self.security, self.peer.at_stores()) {
@@ -45,7 +45,7 @@ impl Services {
             (Some(_), Some(_)) => StoresFor::Guarded,
             (Some(_), None) => StoresFor::Nobody,
         };
-        self.server.sessions.attach_with(attach, self.peer.is_squashed(), stores, reused)
+        self.server.sessions.attach_with(attach, self.peer.is_squashed(), stores, losses)
     }
 
     /// Processes the client's control messages until the stream ends.

@@ -72,6 +72,7 @@ impl Batches {
         // Allocated numbers must never be reused, even after a power loss.
         let durable =
             !batch.numbers.is_empty() || group.iter().any(|job| self.is_durable(&job.work));
+        self.setup.numbers.add_content_end(&mut batch);
         let committed = results.and_then(|results| self.store(&batch, durable).map(|()| results));
         self.recorder.end(&self.setup, committed.is_ok().then_some(&batch));
         if committed.is_ok() {

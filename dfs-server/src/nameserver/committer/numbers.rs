@@ -15,12 +15,17 @@ use dfs_core::{Ino, Result};
 const BLOCK: u64 = 4096;
 /// Releases up to aa3fa6a did not record a block if the batch that began it failed.
 const UNRECORDED_MAX: u64 = 16 * BLOCK;
+/// The name of a bound that is exact, unlike [`VER_LIMIT`]: no file has had this content version
+/// or a higher one.
+pub(super) const CONTENT_END: &str = "content_end";
 
 /// The two counters.
 #[derive(Debug)]
 pub struct Numbers {
     inos: Counter,
     versions: Counter,
+    /// The value of [`CONTENT_END`] for the batch that is being built, if that changes it.
+    content_end: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -60,7 +65,7 @@ impl Numbers {
         let start = now.as_nanos().clamp(0, i64::MAX.into()) as u64;
         versions.next = versions.next.max(start);
         versions.limit = versions.next;
-        Ok(Numbers { inos, versions })
+        Ok(Numbers { inos, versions, content_end: None })
     }
 
     /// The next inode number; all lower ones may be in use.
@@ -86,6 +91,11 @@ impl Numbers {
         }
     }
 
+    /// Completes a batch with a number that does not need to be durable before its rows are.
+    pub(super) fn add_content_end(&mut self, batch: &mut Batch) {
+        batch.numbers.extend(self.content_end.take().map(|end| (CONTENT_END.into(), end)));
+    }
+
     /// A batch is durable: what it recorded need not be recorded again. A limit that only a failed
     /// batch had goes into the next batch that uses a number.
     pub fn recorded(&mut self, batch: &Batch) {
@@ -104,6 +114,7 @@ impl Numbers {
             let limit = view.number(name)?.unwrap_or(Ino::ROOT.0 + 1);
             batch.numbers.insert(name.into(), limit + UNRECORDED_MAX);
         }
+        batch.numbers.insert(CONTENT_END.into(), batch.numbers[VER_LIMIT]);
         Ok(())
     }
 
@@ -121,7 +132,9 @@ impl Allocate for Numbers {
     }
 
     fn new_ver(&mut self, batch: &mut Batch) -> u64 {
-        self.new_version(batch)
+        let version = self.new_version(batch);
+        self.content_end = Some(version + 1);
+        version
     }
 }
 

@@ -1,11 +1,12 @@
-//! The inode numbers at each start of a name server (PROTOCOL 6.8).
+//! The inode numbers and content versions at each start of a name server (PROTOCOL 6.8).
 //!
 //! No server can tell whether its disk was reverted, so every start skips the numbers that could
 //! have been allocated since the previous one.
 
-use super::numbers::Numbers;
-use crate::storage::metadata::number_names::INO_LIMIT;
+use super::numbers::{CONTENT_END, Numbers};
+use crate::storage::metadata::number_names::{INO_LIMIT, VER_LIMIT};
 use crate::storage::metadata::{Batch, MetaStore, Read};
+use dfs_core::range::Range;
 use dfs_core::seq::Sequencer;
 use dfs_core::time::Timestamp;
 use dfs_core::{Result, Seq};
@@ -28,6 +29,7 @@ const LIMIT_MAX: u64 = 1 << 39;
 /// The record of one start.
 #[derive(Clone, Copy)]
 pub(crate) struct Start {
+    index: u64,
     /// Random, because the clock may be reverted with the disk.
     pub id: u64,
     /// Earlier starts have allocated only lower inode numbers.
@@ -42,6 +44,12 @@ impl Start {
     /// Whether a release that records no starts has served between `previous` and this start.
     pub fn is_upgrade_after(&self, previous: &Start) -> bool {
         self.after.epoch() != previous.seq.epoch()
+    }
+
+    /// The content versions between the last one that the metadata had and those of this start.
+    pub fn skipped_versions(&self, store: &dyn Read) -> Result<Option<Range>> {
+        let [from, to] = skip_names(self.index).map(|name| store.number(&name));
+        Ok(from?.zip(to?).map(|(from, to)| Range::new(from, to)).filter(|it| !it.is_empty()))
     }
 }
 
@@ -67,6 +75,10 @@ fn names(index: u64) -> [String; 4] {
     ["id", "ino", "seq", "after"].map(|field| format!("start.{index}.{field}"))
 }
 
+fn skip_names(index: u64) -> [String; 2] {
+    ["skip_from", "skip_to"].map(|field| format!("start.{index}.{field}"))
+}
+
 fn indexes(store: &dyn Read) -> Result<impl Iterator<Item = u64>> {
     Ok((0..store.number(COUNT)?.unwrap_or(0)).rev())
 }
@@ -76,7 +88,7 @@ pub(crate) fn newest_first(store: &dyn Read) -> Result<impl Iterator<Item = Resu
     let read = |index| {
         let [id, ino, seq, after] = names(index).map(|name| store.number(&name));
         let fields = id?.zip(ino?).zip(seq?.map(Seq).zip(after?.map(Seq)));
-        Ok(fields.map(|((id, ino), (seq, after))| Start { id, ino, seq, after }))
+        Ok(fields.map(|((id, ino), (seq, after))| Start { index, id, ino, seq, after }))
     };
     Ok(indexes(store)?.map(read).map_while(Result::transpose))
 }
@@ -106,6 +118,22 @@ pub(crate) fn record(
     let index = store.number(COUNT)?.unwrap_or(0);
     batch.numbers.extend(names(index).into_iter().map(Into::into).zip([id, ino, seq.0, after]));
     batch.numbers.extend([(COUNT.into(), index + 1), (TIME.into(), time)]);
+    record_skipped_versions(store, index, now, batch)
+}
+
+fn record_skipped_versions(
+    store: &dyn Read,
+    index: u64,
+    now: Timestamp,
+    batch: &mut Batch,
+) -> Result<()> {
+    let number =
+        |name| store.number(name).map(|stored| batch.numbers.get(name).copied().or(stored));
+    let from = number(CONTENT_END)?.or(number(VER_LIMIT)?).unwrap_or(1);
+    let to = Numbers::load(store, now)?.next_version().max(from);
+    batch.numbers.extend(skip_names(index).into_iter().map(Into::into).zip([from, to]));
+    // With the limit, no later start uses them either, even if the clock is set back.
+    batch.numbers.extend([CONTENT_END, VER_LIMIT].map(|name| (name.into(), to)));
     Ok(())
 }
 
@@ -122,6 +150,7 @@ pub(crate) fn may_skip_to(first: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nameserver::op::Allocate;
     use crate::storage::metadata::{Durability, MemoryStore};
 
     /// A store after starts at these seconds.
@@ -146,6 +175,33 @@ mod tests {
                 (GAP..GAP + GAP_SPREAD).contains(&(limit(&[100, next]).unwrap() - 2)),
                 "{next}"
             );
+        }
+    }
+
+    #[test]
+    fn skipped_versions_begin_after_the_last_content_and_are_never_empty() {
+        let skips = |store: &MemoryStore| {
+            let starts = newest_first(store).unwrap().map(Result::unwrap);
+            Vec::from_iter(starts.map(|start| start.skipped_versions(store).unwrap()))
+        };
+        let (store, second) = (started([2, 1]), 1_000_000_000);
+        assert_eq!(skips(&store), [None, Some(Range::new(1, 2 * second))]);
+        let commit = |batch| store.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
+        for (seconds, is_upgrade) in [(3, false), (4, true)] {
+            let [mut write, mut start] = Default::default();
+            let mut numbers = Numbers::load(&store, Timestamp::default()).unwrap();
+            let last = numbers.new_ver(&mut write);
+            if !is_upgrade {
+                numbers.add_content_end(&mut write);
+            }
+            commit(write);
+            if is_upgrade {
+                Numbers::skip_unrecorded(&store, &mut start).unwrap();
+            }
+            record(&store, Timestamp { seconds, nanos: 0 }, Seq(1), &mut start).unwrap();
+            commit(start);
+            let from = last + if is_upgrade { 17 * 4096 } else { 1 };
+            assert_eq!(skips(&store)[0], Some(Range::new(from, seconds as u64 * second)));
         }
     }
 

@@ -6,7 +6,7 @@ use crate::nameserver::committer::Edit;
 use crate::nameserver::committer::starts::{self, Start};
 use crate::nameserver::state::State;
 use crate::storage::metadata::Batch;
-use crate::storage::metadata::number_names::{HOME, INO_LIMIT};
+use crate::storage::metadata::number_names::{HOME, INO_LIMIT, VER_LIMIT};
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Ino, Result};
 use dfs_proto::convert::range_to;
@@ -22,6 +22,8 @@ const GAP: u64 = 1 << 28;
 const REPORTED_MAX: u64 = 4 * GAP;
 /// Further lost inodes that a mount has open count as reused.
 const LOOKUPS_MAX: usize = 1024;
+/// A client is told the skipped versions of this many starts, beginning with its first missed one.
+const MISSED_MAX: usize = 4096;
 /// The name of [`Start::ino`] of the first start at [`HOME`].
 const HOME_INO: &str = "home_ino";
 
@@ -31,6 +33,23 @@ struct Runs {
     earlier: Vec<Range<u64>>,
     /// The first since the last skip.
     first: u64,
+}
+
+/// What a returning client must no longer rely on; see `Attached`.
+#[derive(Default)]
+pub(crate) struct Losses {
+    pub reused: Vec<v1::Range>,
+    pub lost_versions: Vec<v1::Range>,
+}
+
+/// The starts since a client was last attached.
+pub(super) struct Missed {
+    /// Newest first.
+    starts: Vec<Start>,
+    /// The ID of the start before them.
+    common: Option<u64>,
+    /// The lowest inode number that they can have reused.
+    pub lowest: u64,
 }
 
 /// Skips the numbers that a lost part of the history may have used.
@@ -63,36 +82,50 @@ impl LostNumbers {
     }
 
     /// Applies [`check`](Self::check) to what a client reports when it attaches.
-    pub(super) async fn admit(&self, known: &KnownInodes) -> Result<Vec<v1::Range>> {
-        if known.starts.contains(&self.state.starts.own.id) {
-            return Ok(Vec::new());
+    pub(super) async fn admit(&self, known: &KnownInodes) -> Result<Losses> {
+        let (own, last) = (self.state.starts.own.id, known.starts.first().copied());
+        let own_id = FileSystemId::of_key(&self.state.cookie_key).0;
+        let missed = if known.starts.contains(&own) {
+            Missed { starts: Vec::new(), common: Some(own), lowest: u64::MAX }
+        } else if ![0, own_id].contains(&known.file_system_id) {
+            Missed { starts: Vec::new(), common: None, lowest: Ino::ROOT.0 + 1 }
+        } else if known.starts.is_empty() {
+            // The client of an earlier release knows no start.
+            self.missed(|start, next| next.is_upgrade_after(start))?
+        } else {
+            self.missed(|start, _| known.starts.contains(&start.id))?
+        };
+        let reused = self.check(missed.lowest, known.highest, &known.open).await?;
+        let mut lost_versions = Vec::new();
+        for start in missed.starts.iter().rev().take(MISSED_MAX) {
+            lost_versions.extend(start.skipped_versions(&*self.state.store)?.map(range_to));
         }
-        if ![0, FileSystemId::of_key(&self.state.cookie_key).0].contains(&known.file_system_id) {
-            return self.check(Ino::ROOT.0 + 1, known.highest, &known.open).await;
+        if last.is_some() && last != missed.common {
+            // That copy may have started after this one, with higher versions.
+            let unused = self.state.store.number(VER_LIMIT)?;
+            lost_versions.extend(unused.map(|off| v1::Range { off, len: 0 }));
         }
-        // The client of an earlier release knows no start.
-        let lowest = self.lowest_missed(|start, next| match known.starts.is_empty() {
-            true => next.is_upgrade_after(start),
-            false => known.starts.contains(&start.id),
-        })?;
-        self.check(lowest, known.highest, &known.open).await
+        Ok(Losses { reused, lost_versions })
     }
 
-    /// The lowest number of the starts that a client has missed. `was_attached` is given each start
-    /// and the next one. If it accepts none, all starts of this copy of the metadata count.
-    pub(super) fn lowest_missed(
-        &self,
-        was_attached: impl Fn(&Start, &Start) -> bool,
-    ) -> Result<u64> {
+    /// `was_attached` is given each start and the next one. If it accepts none, the inode numbers
+    /// of all starts of this copy of the metadata count.
+    pub(super) fn missed(&self, was_attached: impl Fn(&Start, &Start) -> bool) -> Result<Missed> {
         let mut next = self.state.starts.own;
+        let mut starts = vec![next];
         for start in starts::newest_first(&*self.state.store)?.skip(1) {
             let start = start?;
             if was_attached(&start, &next) {
-                return Ok(next.ino);
+                return Ok(Missed { starts, common: Some(start.id), lowest: next.ino });
             }
+            starts.push(start);
             next = start;
         }
-        Ok(self.state.store.number(HOME_INO)?.unwrap_or(0).max(next.ino))
+        Ok(Missed {
+            starts,
+            common: None,
+            lowest: self.state.store.number(HOME_INO)?.unwrap_or(0).max(next.ino),
+        })
     }
 
     /// Skips the numbers from `lowest` to `highest`, which a client can know only from a lost

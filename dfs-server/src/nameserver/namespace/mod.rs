@@ -16,7 +16,7 @@ pub(crate) mod history;
 mod late_changes;
 pub(crate) mod lock_check;
 pub(crate) mod lookups;
-mod lost_numbers;
+pub(super) mod lost_numbers;
 pub(crate) mod mutate;
 pub(crate) mod preallocation;
 mod quota_rules;

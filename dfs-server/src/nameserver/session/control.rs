@@ -2,6 +2,7 @@
 
 use super::Sessions;
 use crate::nameserver::Caller;
+use crate::nameserver::namespace::lost_numbers::Losses;
 use crate::nameserver::state::machines::Machines;
 use crate::nameserver::state::outbox::Message;
 use crate::storage::metadata::Durability;
@@ -97,16 +98,16 @@ impl Sessions {
         squashed: bool,
         stores: StoresFor,
     ) -> Result<(u64, Receiver<Message>)> {
-        self.attach_with(attach, squashed, stores, Vec::new())
+        self.attach_with(attach, squashed, stores, Losses::default())
     }
 
-    /// As [`attach`](Sessions::attach), with `Attached.reused`.
+    /// As [`attach`](Sessions::attach), for a returning client.
     pub(crate) fn attach_with(
         &self,
         attach: &v1::Attach,
         squashed: bool,
         stores: StoresFor,
-        reused: Vec<v1::Range>,
+        Losses { reused, lost_versions }: Losses,
     ) -> Result<(u64, Receiver<Message>)> {
         let now = self.state.clock.now();
         let (sid, epoch) = (SessionId(attach.sid), Seq(attach.epoch));
@@ -132,6 +133,7 @@ impl Sessions {
             first_version: self.state.first_version,
             starts: self.state.starts.ids.clone(),
             reused,
+            lost_versions,
             file_system_id: FileSystemId::of_key(&self.state.cookie_key).0,
             ordered_calls: true,
             made_directories: true,

@@ -29,7 +29,6 @@ use crate::content::file::{File, State};
 use crate::content::orphans::{OrphanReaper, is_unknown_inode};
 use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
-use crate::handover;
 use crate::pending::queue::is_cancellation;
 use dfs_core::attr::Attr;
 use dfs_core::extent::Extent;
@@ -394,10 +393,7 @@ impl Committer {
         if job.content {
             state.pages = state.pages.move_to(ver);
             self.services.page_cache.record_commit(file, attr);
-        }
-        if job.content && state.open > 0 {
-            // A successor recognizes a rollback by this.
-            self.services.client.table().put(handover::Kind::Committed.of(file.ino.0), || ver);
+            self.services.client.session.rollbacks.saw(file.ino, ver);
         }
         if has_truncated {
             // Above a limit, the freed bytes cannot be used again.

@@ -164,7 +164,7 @@ impl Rescuer {
                     tracing::info!(path = self.services.client.metadata.named(file.ino), %error, "the lease is not granted again");
                     let mut state = file.lock();
                     if state.loss_reason == CONFLICT {
-                        state.loss_reason = loss_reason(&error).into();
+                        state.loss_reason = loss_reason(&error, state.is_lost()).into();
                     }
                     return self.services.dispatcher.step_locked(
                         file,
@@ -218,6 +218,7 @@ impl Rescuer {
             let mut state = file.lock();
             state.last_loss = state.earlier_loss;
             drop(state);
+            self.services.client.session.rollbacks.saw(file.ino, ver);
             return view.working.abandon(ver, size);
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
@@ -340,10 +341,11 @@ fn is_refusal(error: &FsError) -> bool {
 }
 
 /// The reason that the recovery area records for a refused rescue.
-fn loss_reason(refusal: &FsError) -> &'static str {
+fn loss_reason(refusal: &FsError, is_base_lost: bool) -> &'static str {
     match refusal.code {
         Code::NotFound | Code::Stale => "the write lease was lost, and the file is gone",
         Code::NotPermitted => "the write lease was lost, and the server refuses this mount",
+        _ if is_base_lost => "the write lease was lost, and the server has lost earlier writes",
         _ => CONFLICT,
     }
 }

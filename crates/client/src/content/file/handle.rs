@@ -5,6 +5,7 @@ use crate::cache::Reservation;
 use crate::content::file::File;
 use crate::content::file::pages::Pages;
 use crate::pending::queue::fences::Origin;
+use crate::session::rollbacks::Base;
 use crate::types::OpenFlags;
 use dfs_core::access::Credentials;
 use dfs_core::open_mode::{Mode, OpenKind};
@@ -38,9 +39,10 @@ pub(crate) struct Handle {
     pub(crate) read_ahead: OnceLock<Reservation>,
     /// It is from an earlier daemon, and its file, version or locks are gone.
     pub(crate) is_stale: AtomicBool,
-    /// The file's `losses`, `lock_losses`, `lock_breaks` and `rollbacks` at open. An increase fails
-    /// the handle.
-    born: (u64, u64, u64, u64),
+    /// Set if it can write, also if it does so in strict mode.
+    pub(crate) base: OnceLock<Arc<Base>>,
+    /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
+    born: (u64, u64, u64),
     recent: Mutex<RecentReads>,
 }
 
@@ -67,12 +69,12 @@ impl Handle {
         if flags.write {
             state.writer = creds.uid;
         }
-        let born = (state.losses, state.lock_losses, state.lock_breaks, state.rollbacks);
+        let born = (state.losses, state.lock_losses, state.lock_breaks);
         let recent = RecentReads { reported: state.failures, ..RecentReads::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
-        let is_stale = AtomicBool::new(false);
-        Handle { file, flags, creds, origin, snapshot, read_ahead, is_stale, born, recent }
+        let (is_stale, base) = Default::default();
+        Handle { file, flags, creds, origin, snapshot, read_ahead, is_stale, base, born, recent }
     }
 
     /// The kind of access, which determines how the kernel opens the handle.
@@ -107,18 +109,10 @@ impl Handle {
         }
     }
 
-    /// Whether its writes would continue after data that the server has lost.
-    pub(crate) fn is_rolled_back(&self) -> bool {
-        !self.flags.append && self.file.lock().rollbacks > self.born.3
-    }
-
     /// Fails permanently with `Io` if the owner's record locks were lost (PROTOCOL 2.3 step 7), or
     /// if this handle's writes were moved to the recovery area (9.4) or rolled back.
     pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
-        if to_write && self.is_rolled_back() {
-            let text = format!("the server has lost earlier writes to inode {}", self.file.ino);
-            return Err(FsError::new(Code::Io, text));
-        }
+        self.base.get().filter(|_| to_write).map_or(Ok(()), |base| base.check())?;
         let state = self.file.lock();
         let ino = self.file.ino;
         if self.is_stale.load(Ordering::Relaxed) {

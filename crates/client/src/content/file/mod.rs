@@ -136,8 +136,8 @@ pub(crate) struct State {
     pub(crate) lock_lost_at: Option<u64>,
     /// How often another client changed the file after such a loss; writers opened before fail.
     pub(crate) lock_breaks: u64,
-    /// How often the server went back to an earlier version; writers opened before fail.
-    pub(crate) rollbacks: u64,
+    /// A version of it that the server has announced as lost. Any other one replaces that.
+    pub(crate) lost_version: Option<u64>,
     /// The number of failed commits.
     pub(crate) failures: u64,
     /// The error of the last failed commit.
@@ -214,7 +214,7 @@ impl File {
                 lock_losses: 0,
                 lock_lost_at: None,
                 lock_breaks: 0,
-                rollbacks: 0,
+                lost_version: None,
                 failures: 0,
                 failure: None,
                 pins: BTreeMap::new(),
@@ -319,11 +319,16 @@ impl State {
         self.machine.set_pace(every, hold);
     }
 
+    /// Whether the server has lost the current version.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost_version == Some(self.view.working.version())
+    }
+
     /// Overlays local changes on the server's attributes; false if there are none. A local version
     /// that is below `first_version` but newer than the server's was rolled back.
     pub(crate) fn overlay(&self, attr: &mut Attr, first_version: u64) -> bool {
         let (size, here) = (self.view.working.size(), self.view.working.version());
-        let committed = here > attr.content_ver && here >= first_version;
+        let committed = here > attr.content_ver && here >= first_version && !self.is_lost();
         // No other client commits before the release, so a newer version includes our commit.
         let taken_over = self.leaving && attr.content_ver > here;
         let newer_here = self.machine.is_dirty() && !taken_over || committed;

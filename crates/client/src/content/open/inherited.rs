@@ -35,6 +35,7 @@ impl Opener {
         state.closed |= flags.write;
         drop(state);
         self.services.files.handles.restore(fh, handle);
+        self.services.files.register_writer(fh, flags, 0);
         Ok(file)
     }
 

@@ -30,6 +30,7 @@ use dfs_core::access::{Credentials, Privilege};
 use dfs_core::attr::Kind;
 use dfs_core::inode_state::Event;
 use dfs_core::limits::REPLY_DATA_MAX;
+use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
@@ -204,6 +205,7 @@ impl Opener {
             snapshot: handle.snapshot.as_ref().map(|view| view.working.version()),
             ..HandleEntry::new(file.ino, creds, flags, current_request())
         });
+        self.services.files.register_writer(fh, flags, file.view().working.version());
         self.services.files.wakeups.opened.wake();
         self.services.passthrough.decide(fh, &handle)
     }
@@ -266,6 +268,11 @@ impl Opener {
         if let Some(view) = &handle.snapshot {
             self.revalidator.release_snapshot(&file, view);
         }
+        if let Some(base) = handle.base.get().filter(|base| base.taints_pages()) {
+            // No pages are accepted until those with its stores are gone.
+            let marks = (Arc::clone(base), self.services.page_cache.mark_stale(&file));
+            self.services.page_cache.invalidate_marked(&file, Range::ALL, marks);
+        }
         let flags = handle.flags;
         drop(handle);
         file.lock().handle_used(fh);
@@ -288,9 +295,7 @@ impl Opener {
         let last = state.open == 0;
         state.closed &= !last;
         if last {
-            for kind in
-                [handover::Kind::Linkable, handover::Kind::Version, handover::Kind::Committed]
-            {
+            for kind in [handover::Kind::Linkable, handover::Kind::Version] {
                 self.services.client.table().remove_later(kind.of(file.ino.0));
             }
         }

@@ -1,16 +1,14 @@
-//! Obtains the tokens for an access, and locks its range. Their replies also show whether the
-//! server has lost commits of the file, as after a restore.
+//! Obtains the tokens for an access, and locks its range.
 
 use super::file::TokenFile;
 use super::range_lock::RangeGuard;
 use super::{Tokens, repeatable};
-use crate::handover::{Kind, Loss};
 use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::extent::Extent;
 use dfs_core::grant::Mode;
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, GrantId, Ino, Result};
+use dfs_core::{Code, FsError, GrantId, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
@@ -162,7 +160,7 @@ impl Tokens {
             token: Some(convert::range_to(range)),
             ..v1::AcquireReq::default()
         };
-        let own_version = file.state().own_version;
+        let before = file.state().version;
         let reply = interrupt::wait(self.client.call_about(&[file.ino], creds, request)).await??;
         let grant =
             reply.grant.ok_or_else(|| FsError::new(Code::Invalid, "reply without a grant"))?;
@@ -172,34 +170,14 @@ impl Tokens {
             return Err(FsError::new(Code::NotSupported, "the server grants no tokens"));
         }
         if let Some(attr) = reply.content.as_ref().and_then(|content| content.attr.as_ref()) {
-            self.compare_versions(file, own_version, attr.content_ver);
+            self.client.session.rollbacks.saw(file.ino, attr.content_ver);
+            let mut state = file.state();
+            // The reply may predate a commit of another thread.
+            if state.version == before {
+                state.version = attr.content_ver;
+            }
         }
         Ok((GrantId(grant.id), convert::range_from(grant.range), Page::from_wire(reply.content)?))
-    }
-
-    /// Counts a rollback if the server's version is below `own`, the file's `own_version` from
-    /// before the request.
-    fn compare_versions(&self, file: &TokenFile, own: u64, at_server: u64) {
-        let mut state = file.state();
-        if at_server < own && state.own_version == own {
-            (state.own_version, state.rollbacks) = (0, state.rollbacks + 1);
-            self.client.table().record_loss(Some(file.ino), Loss::Writes);
-            self.client.table().remove(Kind::OwnVersion.of(file.ino.0));
-        }
-    }
-
-    /// Compares the versions, if the server has restarted since the last commit.
-    pub(crate) async fn detect_rollback(&self, ino: Ino) -> Result<()> {
-        let Some(file) = self.find(ino) else { return Ok(()) };
-        let own = file.state().own_version;
-        if own == 0 {
-            return Ok(());
-        }
-        self.client.session.gate().await?;
-        if own < self.client.session.first_version() {
-            self.compare_versions(&file, own, self.client.attr(ino).await?.content_ver);
-        }
-        Ok(())
     }
 
     /// Fetches the size and the first extents of a range that tokens cover.

@@ -6,7 +6,6 @@ use crate::client::Client;
 use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::task::{slot_or_error, try_join_all};
-use crate::handover::Kind;
 use crate::metadata::Key;
 use dfs_core::access::Credentials;
 use dfs_core::extent::{self, Extent, ObjectName, Source};
@@ -42,8 +41,9 @@ impl TokenCommitter {
         let mut state = file.state();
         state.commits -= 1;
         state.committed += 1;
-        state.own_version = state.own_version.max(committed?);
-        self.client.table().put(Kind::OwnVersion.of(file.ino.0), || state.own_version);
+        let version = committed?;
+        state.version = state.version.max(version);
+        self.client.session.rollbacks.saw(file.ino, version);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use dfs_core::read_ahead::Sequence;
 use dfs_core::stores::Stripes;
 use dfs_core::time::Timestamp;
 use dfs_core::token::TokenCache;
-use dfs_core::{BootTime, Code, FsError, GrantId, Ino, Result};
+use dfs_core::{BootTime, FsError, GrantId, Ino, Result};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
@@ -62,10 +62,8 @@ pub(super) struct State {
     pub(super) commits: u32,
     /// Counts the commits that have ended.
     pub(super) committed: u64,
-    /// The newest version that one of them has made; 0 if none.
-    pub(super) own_version: u64,
-    /// How often the server has lost that version.
-    pub(super) rollbacks: u64,
+    /// The last known content version, without which the server refuses to reclaim the tokens.
+    pub(super) version: u64,
     /// Set exactly while the cache has unsaved data.
     pub(super) unsaved: Option<Unsaved>,
     /// Whether a task flushes the unsaved data periodically.
@@ -133,19 +131,6 @@ impl TokenFile {
     /// How often unsaved data of this file was lost.
     pub(crate) fn losses(&self) -> u64 {
         self.state().losses
-    }
-
-    pub(crate) fn rollbacks(&self) -> u64 {
-        self.state().rollbacks
-    }
-
-    /// Fails with `Io` unless [`rollbacks`](Self::rollbacks) still has this value.
-    pub(crate) fn check_rollbacks(&self, at_open: Option<u64>) -> Result<()> {
-        if at_open.is_none_or(|count| count == self.rollbacks()) {
-            return Ok(());
-        }
-        let text = format!("the server has lost earlier writes to inode {}", self.ino);
-        Err(FsError::new(Code::Io, text))
     }
 
     /// Waits until no part of `range` is being fetched ahead.

@@ -21,7 +21,6 @@ pub(crate) use write::{Write, lost};
 
 use super::services::Services;
 use crate::client::Client;
-use crate::handover::Kind;
 use crate::recovered::RecoveryArea;
 use commit::TokenCommitter;
 use dfs_core::attr::Attr;
@@ -73,8 +72,6 @@ impl Tokens {
         let file = table.entry(ino).or_insert_with(|| TokenFile::new(ino, &self.usage));
         let mut state = file.state();
         state.handles += 1;
-        state.own_version =
-            self.client.table().get(Kind::OwnVersion.of(ino.0)).unwrap_or(state.own_version);
         state.buffers |= buffers;
         drop(state);
         Arc::clone(file)
@@ -93,7 +90,7 @@ impl Tokens {
         if state.handles == 0 && !state.is_dirty() && state.commits == 0 {
             table
                 .extract_if(file.ino..=file.ino, |_, known| Arc::ptr_eq(known, file))
-                .for_each(|(ino, _)| self.client.table().remove(Kind::OwnVersion.of(ino.0)));
+                .for_each(drop);
             self.abandon(file, &mut state);
         }
     }
@@ -117,7 +114,7 @@ impl Tokens {
                 fence: id.0,
                 write: true,
                 range: Some(convert::range_to(range)),
-                content_ver: state.own_version,
+                content_ver: state.version,
                 token: true,
             }));
         }

@@ -33,11 +33,18 @@ struct Missing {
     error: FsError,
     /// The entries of the recovery area that have the data, oldest first.
     entries: Vec<String>,
+    /// The kernel has read pages of the last entry again, so their next write lacks its stores.
+    is_reloaded: bool,
 }
 
 impl Missing {
     fn new(error: &FsError) -> Missing {
-        Missing { ranges: RangeSet::new(), error: error.clone(), entries: Vec::new() }
+        Missing {
+            ranges: RangeSet::new(),
+            error: error.clone(),
+            entries: Vec::new(),
+            is_reloaded: false,
+        }
     }
 
     fn add(&mut self, runs: &[(u64, impl AsRef<[u8]>)]) {
@@ -69,8 +76,19 @@ impl Refused {
         let mut files = self.files.lock();
         let missing = files.entry(ino).or_insert_with(|| Missing::new(error));
         missing.add(runs);
-        let saved = self.save(missing.entries.last(), new, runs);
+        let saved = self.save(missing.entries.last().filter(|_| !missing.is_reloaded), new, runs);
+        missing.is_reloaded &= saved.is_err();
         self.record(ino, missing, saved);
+    }
+
+    /// Records that the kernel reads a range into its pages.
+    pub(crate) fn reloaded(&self, fh: u64, range: Range) {
+        if !self.is_empty()
+            && let Ok(handle) = self.cached.handles.get(fh)
+            && let Some(missing) = self.files.lock().get_mut(&handle.file.ino)
+        {
+            missing.is_reloaded |= missing.ranges.overlaps(range);
+        }
     }
 
     /// Copies the buffered writes of a file to the recovery area, where they survive this process.

@@ -8,6 +8,7 @@ use super::refused::is_refusal;
 use crate::content::task::joined;
 use crate::interrupt;
 use crate::pending::queue::fences::within_request;
+use crate::session::rollbacks::Base;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::grant::Mode;
@@ -34,8 +35,9 @@ pub(crate) struct Write<'a> {
     pub(crate) durable: bool,
     /// It must not begin past the end of the file.
     pub(crate) no_holes: bool,
-    /// For [`TokenFile::check_rollbacks`].
-    pub(crate) rollbacks: Option<u64>,
+    /// The kernel writes it back from a mapping.
+    pub(crate) is_mapped: bool,
+    pub(crate) base: Option<&'a Base>,
 }
 
 impl Tokens {
@@ -54,7 +56,9 @@ impl Tokens {
         let mut attempts = 0;
         loop {
             let permit = self.permit(Access { file, creds, mode: Mode::Write, range }).await?;
-            file.check_rollbacks(write.rollbacks)?;
+            write
+                .base
+                .map_or(Ok(()), if write.is_mapped { Base::check_pages } else { Base::check })?;
             let range = within_limit(at.unwrap_or(permit.size), len)?;
             if write.no_holes && range.start > permit.size {
                 return Ok(false);

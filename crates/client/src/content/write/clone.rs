@@ -7,7 +7,6 @@ use crate::content::commit::lacks_room;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::manifest::Manifest;
-use crate::content::lease::LeaseRequest;
 use crate::content::remote::{ContentRequest, system};
 use crate::interrupt;
 use crate::metadata::Key;
@@ -69,9 +68,8 @@ impl Writer {
             Err(error) if lacks_room(&error) => return Err(Code::NotSupported.into()),
             committed => committed?,
         };
-        let lease_request = LeaseRequest::for_handle(&to);
         loop {
-            self.services.leases.lease(&to.file, &lease_request).await?;
+            self.lease_for(&to).await?;
             self.committer.commit(&to.file).await?;
             let _turn = interrupt::wait(to.file.commit_queue.lock()).await?;
             let _gate = to.file.gate.write().await;

@@ -83,11 +83,18 @@ impl Writer {
     ) -> Result<usize> {
         let handle = self.services.files.writable_handle(fh)?;
         let at = if handle.flags.append { WritePosition::End } else { WritePosition::Offset(off) };
-        self.write_at(&handle, at, data, kill_suid).await
+        if data.is_empty() {
+            return Ok(0);
+        }
+        let written = self.write_parts(&handle, at, data, kill_suid).await?;
+        if handle.flags.sync {
+            self.sync(&handle).await?;
+        }
+        Ok(written)
     }
 
-    /// Implements [`Content::write_pages`](crate::content::Content::write_pages).
-    pub(crate) async fn write_pages(
+    /// Copies pages that the kernel writes back into the cache. Returns the number of bytes.
+    pub(crate) async fn stage_pages(
         &self,
         fh: u64,
         off: u64,
@@ -95,38 +102,35 @@ impl Writer {
         kill_suid: bool,
     ) -> Result<usize> {
         let handle = self.services.files.writeback_handle(fh)?;
-        // The kernel drops a page whose write fails, with the stores of all processes. The request
-        // names whichever thread has started it, which may even be that of a killed daemon.
-        let staging = self.write_at(&handle, WritePosition::Pages(off), data, kill_suid);
-        let written = interrupt::shield(staging).await?;
+        self.write_parts(&handle, WritePosition::Pages(off), data, kill_suid).await
+    }
+
+    /// Commits staged pages if the handle is synchronous, or if no flush will follow.
+    pub(crate) async fn commit_pages(&self, handle: &Handle) -> Result<()> {
+        if handle.flags.sync {
+            return interrupt::shield(self.sync(handle)).await;
+        }
         if !handle.file.lock().closed {
-            return Ok(written);
+            return Ok(());
         }
         match self.committer.commit(&handle.file).await {
-            Err(error) if error.code != Code::Interrupted => Err(error),
             // An interrupted commit continues.
-            _ => Ok(written),
+            Err(error) if error.code == Code::Interrupted => Ok(()),
+            committed => committed,
         }
     }
 
-    async fn write_at(
-        &self,
-        handle: &Handle,
-        at: WritePosition,
-        data: &[u8],
-        kill_suid: bool,
-    ) -> Result<usize> {
-        let file = &handle.file;
-        if data.is_empty() {
-            return Ok(0);
-        }
-        let written = self.write_parts(handle, at, data, kill_suid).await?;
-        if handle.flags.sync {
-            let synced = self.committer.sync(file).await;
-            handle.reported();
-            synced?;
-        }
-        Ok(written)
+    async fn sync(&self, handle: &Handle) -> Result<()> {
+        let synced = self.committer.sync(&handle.file).await;
+        handle.reported();
+        synced
+    }
+
+    /// Takes the lease for a handle. The reply may show that the handle can no longer write.
+    async fn lease_for(&self, handle: &Handle) -> Result<LeaseRequest> {
+        let lease_request = LeaseRequest::for_handle(handle);
+        self.services.leases.lease(&handle.file, &lease_request).await?;
+        handle.usable(true).map(|()| lease_request)
     }
 
     /// Implements [`Content::write_now`](crate::content::Content::write_now).
@@ -238,6 +242,7 @@ impl Writer {
             }
             self.check_quota(file, at, data.len() as u64).await?;
             handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
+            handle.base.get().filter(|_| is_page).map_or(Ok(()), |base| base.check_pages())?;
             let staged = match at {
                 WritePosition::End => {
                     let _gate = file.gate.write().await;

@@ -64,10 +64,7 @@ impl Writer {
         if let Some(fh) = fh {
             let handle = self.services.files.writable_handle(fh)?;
             self.drop_set_gid(ino, || creds.clone()).await?;
-            let lease_request = LeaseRequest::for_handle(&handle);
-            // Taking the lease again may show that the handle's lock was broken.
-            self.services.leases.lease(&handle.file, &lease_request).await?;
-            handle.usable(true)?;
+            let lease_request = self.lease_for(&handle).await?;
             self.reshape(&handle.file, &lease_request, kill_suid, |working| working.truncate(size))
                 .await?;
             return self.services.client.attr(ino).await;
@@ -176,7 +173,7 @@ impl Writer {
         };
         let kill_suid = !handle.creds.may(Privilege::SetId);
         self.drop_set_gid(handle.file.ino, || handle.creds.clone()).await?;
-        self.reshape(&handle.file, &LeaseRequest::for_handle(&handle), kill_suid, change).await
+        self.reshape(&handle.file, &self.lease_for(&handle).await?, kill_suid, change).await
     }
 }
 

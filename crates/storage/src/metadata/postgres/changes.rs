@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, HashMap};
 const BYTES_MAX: usize = 900 << 20;
 
 /// The tables in which a row can change with every commit.
-const REWRITTEN: [&Table; 4] = [&table::INODE, &table::STRIPE, &table::RECORD, &table::SESSION];
+const REWRITTEN: [&Table; 5] =
+    [&table::NUMBER, &table::INODE, &table::STRIPE, &table::RECORD, &table::SESSION];
 /// More rows of one table in a commit are found by their keys alone.
 const ADDRESSED_MAX: usize = 1024;
 
