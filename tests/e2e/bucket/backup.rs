@@ -16,7 +16,7 @@ fn generations_in_a_bucket_are_restored_verified_repaired_and_expired() {
         site.fill(w.mount(&names, "a").path());
         site.sh(&names, &format!("dfs backup {BACKUP}"));
         let objects = site.s3.keys("/objects/");
-        let inodes = metric(&names, "inodes");
+        let inodes = metric(&names, "dfs_inodes");
         let second = site.sh(&names, &format!("dfs rm /tree/large; dfs backup {BACKUP}"));
         assert!(
             second.contains("KiB of it new") && site.s3.keys("/objects/") == objects,
@@ -34,7 +34,9 @@ fn generations_in_a_bucket_are_restored_verified_repaired_and_expired() {
         let other = w.server_builder().data(&w.dir().join("other")).start();
         site.fails(&other, &format!("dfs backup --force {BACKUP}"), "is a backup of file system");
         site.refused(&format!("--data old2 --bucket {BACKUP}"), "holds a backup");
-        wait::until_true(STEP, "the removed file is freed", || metric(&names, "inodes") < inodes);
+        wait::until_true(STEP, "the removed file is freed", || {
+            metric(&names, "dfs_inodes") < inodes
+        });
         site.sh(
             &names,
             &format!("dfs backup {BACKUP} --keep-last 0 --keep-daily 0 --keep-weekly 0"),
