@@ -189,6 +189,7 @@ impl Committer {
             let waits = job.rest.is_some() || job.attached.is_some() && purpose.early().is_some();
             let purpose = if waits { &CommitPurpose::Show } else { purpose };
             file.lock().leaving = matches!(purpose, CommitPurpose::Return);
+            let session = self.services.client.session.identity();
             let sent = self.send(file, &job, purpose).await;
             if let Ok((attr, extents)) = &sent {
                 self.committed(file, &job, attr, extents).await;
@@ -203,6 +204,15 @@ impl Committer {
                     None => return Ok(true),
                 },
                 Err(e) if e.code == Code::Fenced => {
+                    self.services.dispatcher.step(file, Event::Revoked(job.held.fence));
+                }
+                // The rescue finds out whether the commit has arrived.
+                Err(e)
+                    if e.code == Code::Io
+                        && !is_cancellation(&e)
+                        && self.services.client.session.identity() != session =>
+                {
+                    file.lock().unsure = true;
                     self.services.dispatcher.step(file, Event::Revoked(job.held.fence));
                 }
                 Err(e) => {
