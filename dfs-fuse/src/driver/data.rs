@@ -39,11 +39,13 @@ pub fn write(
     let mapped = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
     // With direct I/O, no fsync follows for RWF_DSYNC or the mount option `sync`.
     let syncs = !mapped && flags::open(file_flags.0).sync;
+    // `F_SETFL` can have changed this since the open.
+    let appends = flags::open(file_flags.0).append;
     let now = || vfs.write_now(fh, off, data, strips);
     // A write is at most `connect::MAX_WRITE` long.
     let send_reply = |reply: ReplyWrite, written| reply.written(written as u32);
     let earlier = call.earlier();
-    let reply = match mapped || syncs {
+    let reply = match mapped || syncs || appends {
         true => reply,
         false => match call.serve_now(reply, now, send_reply) {
             Some(reply) => reply,
@@ -61,9 +63,12 @@ pub fn write(
         let _write_back = write_back;
         held.into_iter().for_each(HeldWrite::admit);
         let written = match mapped {
-            _ if earlier.done().is_some() => Resent(&vfs).append(fh).await.map(|()| data.len())?,
+            true if earlier.done().is_some() => data.len(),
+            false if earlier.done().is_some() => {
+                Resent(&vfs).append(fh).await.map(|()| data.len())?
+            }
             true => vfs.write_pages(fh, off, &data, unprivileged).await?,
-            false => vfs.write(fh, off, &data, unprivileged).await?,
+            false => vfs.write_with(fh, off, &data, appends, unprivileged).await?,
         };
         if syncs {
             vfs.fsync(fh).await?;

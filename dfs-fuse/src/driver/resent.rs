@@ -51,7 +51,7 @@ pub(super) struct Tracked {
 pub(super) enum Admission {
     /// A signal or the timeout of a soft mount fails it.
     Normal,
-    /// Nothing ends the wait.
+    /// Nothing ends the wait, and work with an unknown outcome is repeated.
     Unconditional,
     /// Its work waits, and has an answer for an unreachable server.
     ByWork,
@@ -90,7 +90,7 @@ impl Admission {
             Admission::Unconditional => vfs.until_serving().await,
             Admission::ByWork => {}
         }
-        if earlier.outcome() == Some(Outcome::Unknown) {
+        if self != Admission::Unconditional && earlier.outcome() == Some(Outcome::Unknown) {
             let text = "the daemon was restarted, and the outcome of the call is unknown";
             return Err(FsError::new(Code::Io, text));
         }

@@ -57,6 +57,7 @@ fn regression_writer_does_not_continue_after_data_that_a_restore_has_lost() {
             for result in files.iter().flat_map(|file| [file.set_len(2), save(file, 2)]) {
                 assert_eio(result);
             }
+            assert_eio(log.set_len(9));
             save(&log, 0).unwrap();
             Keeper::of(&plain).kill();
         }
@@ -122,20 +123,48 @@ fn regression_lock_is_lost_at_a_restored_server_with_the_same_epoch() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().short_session().start();
         let relay = Relay::to(server.address());
-        let a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
-        sh(w, &server, "printf old > a/f; sync a/f; dfs backup copy");
-        server.kill_and_restart();
-        let file = sys::open(&a.at("f"), O_RDWR).unwrap();
-        file.lock().unwrap();
+        let builder = |name| w.mount_builder(&server, name).source(relay.address().to_string());
+        let (a, b) = (builder("a").start(), builder("b").option("mode=strict").start());
+        sh(w, &server, "printf old | tee a/f b/g; sync a/f b/g");
+        server.kill();
+        // Unlike a backup, it has the sessions.
+        sh(w, &server, "cp -a data copy");
+        server.start();
+        let files = [a.at("f"), b.at("g")].map(|path| sys::open(&path, O_RDWR).unwrap());
+        files.iter().for_each(|file| file.lock().unwrap());
         relay.cut();
         server.kill();
+        sh(w, &server, "rm -r data; mv copy data");
+        server.start();
+        let _c = w.mount(&server, "c");
+        sh(w, &server, "flock c/f flock c/g touch c/new");
+        relay.silence();
+        sh(w, &server, "eventually ls a/new b/new");
+        for file in &files {
+            assert_eio(file.write_all_at(b"x", 0));
+            assert_eio(file.set_len(1));
+        }
+        assert_eio(files[1].read_exact_at(&mut [0], 0));
+        sh(w, &server, "test $(cat c/f c/g) = oldold");
+    });
+}
+
+#[test]
+fn regression_fsync_succeeds_if_a_restore_has_left_its_file_unchanged() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let _a = w.mount(&server, "a");
+        // A child of this process would wait for the server when it closes an inherited descriptor.
+        let start_writer = "
+            ( (printf x; eventually test -e go; printf y) | dd of=a/f bs=1 conv=fsync &&
+              touch saved ) >log 2>&1 &
+            eventually grep -q x a/f; sync a/f; dfs backup copy";
+        sh(w, &server, start_writer);
+        server.kill();
+        sh(w, &server, "touch go; eventually sh -c 'dfs why mnt-a | grep waits'");
         sh(w, &server, "rm -r data; dfs restore copy data");
         server.start();
-        let _b = w.mount(&server, "b");
-        sh(w, &server, "flock b/f touch b/new");
-        relay.silence();
-        sh(w, &server, "eventually ls a/new");
-        assert_eio(save(&file, 0));
+        sh(w, &server, "eventually test -e saved; test $(dfs cat /f) = xy");
     });
 }
 

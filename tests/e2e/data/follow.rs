@@ -4,6 +4,7 @@ use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::{shell, sys, wait, world};
 use nix::libc;
+use rustix::fs::{OFlags, fcntl_setfl};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -195,5 +196,28 @@ fn regression_mmap_stores_through_an_append_handle_keep_their_offset() {
         let bytes = std::fs::read(b.at("f")).unwrap();
         let want = [vec![1; 5_000], vec![2; 100], vec![1; 4_900], vec![3; 100]].concat();
         assert!(bytes == want, "{} bytes", bytes.len());
+    });
+}
+
+#[test]
+fn regression_writes_follow_a_change_of_the_append_flag() {
+    world::run(Duration::from_secs(60), |w| {
+        let (server, a, b) = w.two_mounts();
+        let strict = w.mount_builder(&server, "c").option("mode=strict").start();
+        for (mount, name) in [(&a, "f"), (&strict, "g")] {
+            std::fs::write(b.at(name), "old").unwrap();
+            let open = |flags| sys::open(&mount.at(name), libc::O_RDWR | flags).unwrap();
+            let cleared = open(libc::O_APPEND);
+            fcntl_setfl(&cleared, OFlags::empty()).unwrap();
+            cleared.write_all_at(b"N", 1).unwrap();
+            drop(cleared);
+            let mut set = open(0);
+            fcntl_setfl(&set, OFlags::APPEND).unwrap();
+            let mut other = sys::open(&b.at(name), libc::O_WRONLY | libc::O_APPEND).unwrap();
+            other.write_all(b"12").unwrap();
+            set.write_all(b"3").unwrap();
+            drop((set, other));
+            assert_eq!([mount, &b].map(|it| std::fs::read(it.at(name)).unwrap()), [b"oNd123"; 2]);
+        }
     });
 }

@@ -1,6 +1,7 @@
 //! A change that a kill interrupts takes effect once.
 
 use super::{LIMIT, mounts};
+use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::restarts::{self, Killer};
 use dfs_tests::world::World;
@@ -19,6 +20,18 @@ fn append(path: &Path, who: &str, killer: &Killer) -> usize {
     let count = lines.map(|line| file.write_all(line.as_bytes()).unwrap()).count();
     file.sync_all().unwrap();
     count
+}
+
+/// Stores and flushes the number of each round, and returns the last.
+fn store(path: &Path, killer: &Killer) -> usize {
+    fs::write(path, 0usize.to_le_bytes()).unwrap();
+    let file = sys::open(path, libc::O_RDWR).unwrap();
+    let mut mapping = Mapping::new(&file, size_of::<usize>(), Sharing::Shared, false).unwrap();
+    let store = |round: usize| {
+        mapping.put(0, &round.to_le_bytes());
+        mapping.sync().unwrap();
+    };
+    (1..).take_while(|_| killer.is_running()).map(store).count()
 }
 
 /// Makes each change that fails or is undone by its repetition.
@@ -51,13 +64,14 @@ fn append_and_change_names(w: &World, a: &Mount, b: &Mount) {
     let killer = Killer::start(w, a);
     let rounds = || (0..).take_while(|_| killer.is_running());
     let change = |dir| rounds().map(|round| change_names(&a.at(dir), round).unwrap()).count();
-    let [ours, theirs, alone, own, shared, _] = std::thread::scope(|scope| {
+    let [ours, theirs, alone, own, shared, stored, _] = std::thread::scope(|scope| {
         let threads = [
             scope.spawn(|| append(&a.at("log"), "a", &killer)),
             scope.spawn(|| append(&b.at("log"), "b", &killer)),
             scope.spawn(|| append(&a.at("alone"), "a", &killer)),
             scope.spawn(|| change("own")),
             scope.spawn(|| change("shared")),
+            scope.spawn(|| store(&a.at("mapped"), &killer)),
             // Keeps that directory from being delegated.
             scope.spawn(|| rounds().map(|_| list(&b.at("shared"))).count()),
         ];
@@ -73,6 +87,7 @@ fn append_and_change_names(w: &World, a: &Mount, b: &Mount) {
         assert_eq!(sys::names(&b.at(dir)).unwrap().len(), count);
         (0..count).for_each(|n| assert_eq!(fs::read(b.at(format!("{dir}/{n}"))).unwrap(), b"y"));
     }
+    assert_eq!(fs::read(b.at("mapped")).unwrap(), stored.to_le_bytes());
     let work = format!("{} appends, {} rounds of names", ours + theirs + alone, own + shared);
     killer.finish(w, a.cache(), work);
 }

@@ -1,9 +1,9 @@
 //! The public operations of the content layer. Each is forwarded to the component that implements
 //! it.
 
-use super::Content;
 use super::file::pages::Pages;
 use super::version::cache_full;
+use super::{Content, WritePosition};
 use crate::interrupt;
 use crate::types::{Fallocate, OpenFlags, Opened, Seek};
 use dfs_core::access::Credentials;
@@ -89,7 +89,9 @@ impl Content {
     /// cache is full of data that cannot be committed; `Io` after unsaved bytes were lost; those of
     /// waiting for the lease.
     pub async fn write(&self, fh: u64, off: u64, data: &[u8], kill_suid: bool) -> Result<usize> {
-        self.writer.write(fh, off, data, kill_suid).await
+        let appends = self.services.files.handles.get(fh)?.flags.append;
+        let at = if appends { WritePosition::End } else { WritePosition::Offset(off) };
+        self.writer.write(fh, at, data, kill_suid).await
     }
 
     /// See [`Vfs::write_pages`](crate::vfs::Vfs::write_pages).

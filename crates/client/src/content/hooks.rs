@@ -113,6 +113,7 @@ impl ContentHooks for Content {
             Some(v1::lost::What::Locks(true)) => {
                 if let Some(file) = self.services.files.find(Ino(lost.ino)) {
                     file.lock().lock_losses += 1;
+                    self.services.client.session.rollbacks.locks_lost(file.ino);
                 }
             }
             Some(v1::lost::What::Locks(false)) | None => {}

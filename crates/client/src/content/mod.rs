@@ -85,6 +85,7 @@ use services::Services;
 use space::CacheSpace;
 use std::sync::{Arc, Weak};
 use tokens::Tokens;
+pub(crate) use write::WritePosition;
 use write::Writer;
 
 /// The content layer of one client.

@@ -1,7 +1,7 @@
 //! Stops the writers of content versions that the server has lost in a restore or a power loss
 //! (PROTOCOL 6.8). Their next write would otherwise leave zeros or old bytes before it.
 
-use crate::handover::{Kind, Table};
+use crate::handover::{Kind, Loss, Table};
 use crate::types::OpenFlags;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Ino, Result};
@@ -27,7 +27,8 @@ struct State {
 #[derive(Debug)]
 struct Writer {
     version: u64,
-    flags: OpenFlags,
+    can_map: bool,
+    has_lost_locks: bool,
     table: Table,
 }
 
@@ -48,9 +49,20 @@ impl Writer {
         }
     }
 
-    /// A writable mapping needs a handle that can also read.
-    fn taints_pages(&self) -> bool {
-        self.version == LOST && self.flags.read
+    fn check(&self, ino: Ino) -> Result<()> {
+        match self.version {
+            LOST => {
+                Err(FsError::new(Code::Io, format!("the server has lost changes to inode {ino}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_pages(&self, ino: Ino) -> Result<()> {
+        if self.can_map && self.has_lost_locks {
+            return Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost")));
+        }
+        if self.can_map { self.check(ino) } else { Ok(()) }
     }
 }
 
@@ -58,7 +70,9 @@ impl Rollbacks {
     /// Registers a handle. That of an earlier daemon continues from its entry in the table.
     pub(crate) fn add(&self, ino: Ino, fh: u64, flags: OpenFlags, table: &Table) -> Base {
         let version = table.get(Kind::Base.of(fh)).unwrap_or(0);
-        self.0.lock().writers.insert((ino, fh), Writer { version, flags, table: table.clone() });
+        let has_lost_locks = table.has_loss(fh, Loss::Everything);
+        let writer = Writer { version, can_map: flags.read, has_lost_locks, table: table.clone() };
+        self.0.lock().writers.insert((ino, fh), writer);
         Base { all: self.clone(), key: (ino, fh) }
     }
 
@@ -82,6 +96,12 @@ impl Rollbacks {
         state.lost = lost;
     }
 
+    /// Records that the record locks of a file were lost, as they are in every restore.
+    pub(crate) fn locks_lost(&self, ino: Ino) {
+        let writers = &mut self.0.lock().writers;
+        writers.range_mut((ino, 0)..=(ino, u64::MAX)).for_each(|(_, it)| it.has_lost_locks = true);
+    }
+
     /// Records the loss of one version, which a server up to aa3fa6a does not announce.
     pub(crate) fn went_back(&self, ino: Ino, from: u64) {
         let State { lost, writers } = &mut *self.0.lock();
@@ -94,10 +114,9 @@ impl Rollbacks {
 }
 
 impl Base {
-    /// Fails with `Io` once the version is lost, unless the handle appends.
+    /// Fails with `Io` once the version is lost.
     pub(crate) fn check(&self) -> Result<()> {
-        let writer = &self.all.0.lock().writers[&self.key];
-        self.fail_if(writer.version == LOST && !writer.flags.append)
+        self.all.0.lock().writers[&self.key].check(self.key.0)
     }
 
     /// Fails with `Io` while any handle of the file [taints its pages](Self::taints_pages). The
@@ -105,20 +124,12 @@ impl Base {
     pub(crate) fn check_pages(&self) -> Result<()> {
         let (state, ino) = (self.all.0.lock(), self.key.0);
         let mut writers = state.writers.range((ino, 0)..=(ino, u64::MAX));
-        self.fail_if(writers.any(|(_, writer)| writer.taints_pages()))
+        writers.try_for_each(|(_, writer)| writer.check_pages(ino))
     }
 
-    /// Whether the kernel's pages may have stores that build on a lost version.
+    /// Whether the kernel's pages may have stores that rely on a lost version or lock.
     pub(crate) fn taints_pages(&self) -> bool {
-        self.all.0.lock().writers[&self.key].taints_pages()
-    }
-
-    fn fail_if(&self, is_lost: bool) -> Result<()> {
-        if !is_lost {
-            return Ok(());
-        }
-        let text = format!("the server has lost earlier writes to inode {}", self.key.0);
-        Err(FsError::new(Code::Io, text))
+        self.all.0.lock().writers[&self.key].check_pages(self.key.0).is_err()
     }
 }
 
@@ -132,8 +143,8 @@ impl Drop for Base {
 mod tests {
     use super::*;
 
-    fn open(all: &Rollbacks, ino: u64, fh: u64, version: u64, append: bool) -> Base {
-        let flags = OpenFlags { read: true, write: true, append, ..OpenFlags::default() };
+    fn open(all: &Rollbacks, ino: u64, fh: u64, version: u64) -> Base {
+        let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
         let base = all.add(Ino(ino), fh, flags, &Table::default());
         all.saw(Ino(ino), version);
         base
@@ -142,27 +153,28 @@ mod tests {
     #[test]
     fn only_writers_of_lost_versions_fail_and_they_fail_permanently() {
         let all = Rollbacks::default();
-        let bases = [(1, 9), (2, 10), (3, 9), (4, 9)].map(|(n, ver)| open(&all, n, n, ver, false));
+        let bases = [(1, 9), (2, 10), (3, 9), (4, 9)].map(|(n, ver)| open(&all, n, n, ver));
         all.attached(RangeSet::from_iter([Range::new(10, 30)]), 20);
         all.saw(Ino(1), 20);
         all.saw(Ino(3), 19);
         all.went_back(Ino(1), 12);
         all.went_back(Ino(4), 9);
         all.attached(RangeSet::new(), 20);
-        assert_eq!(open(&all, 2, 5, 10, false).check(), Ok(()));
+        assert_eq!(open(&all, 2, 5, 10).check(), Ok(()));
         (1..=4).for_each(|ino| all.saw(Ino(ino), 20));
         assert_eq!(bases.map(|base| base.check().is_ok()), [true, false, false, false]);
     }
 
     #[test]
-    fn appender_continues_but_no_pages_are_written_until_it_is_closed() {
+    fn no_pages_of_a_file_are_written_until_its_stopped_writer_is_closed() {
         let all = Rollbacks::default();
-        let appender = open(&all, 1, 1, 10, true);
-        all.attached(RangeSet::from_iter([Range::new(10, 30)]), 20);
-        let (later, other) = (open(&all, 1, 2, 9, false), open(&all, 2, 3, 9, false));
-        assert_eq!(appender.check().and(later.check()).and(other.check_pages()), Ok(()));
-        assert!(appender.check_pages().is_err() && later.check_pages().is_err());
-        drop(appender);
-        assert_eq!(later.check_pages(), Ok(()));
+        let stopped = [open(&all, 1, 1, 10), open(&all, 2, 2, 9)];
+        all.attached(RangeSet::from_iter([Range::new(10, 20)]), 20);
+        all.locks_lost(Ino(2));
+        let later = [1, 2, 3].map(|ino| open(&all, ino, 10 + ino, 9));
+        assert_eq!(later.each_ref().map(|base| base.check_pages().is_ok()), [false, false, true]);
+        assert_eq!(later.iter().try_for_each(Base::check), Ok(()));
+        drop(stopped);
+        assert_eq!(later.iter().try_for_each(Base::check_pages), Ok(()));
     }
 }

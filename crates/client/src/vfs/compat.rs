@@ -40,6 +40,7 @@ impl Vfs {
 
     /// Returns false if `no_holes` has prevented the write.
     pub(super) async fn write_at_server(&self, ino: Ino, write: Write<'_>) -> Result<bool> {
+        (write.check)()?;
         if write.no_holes && write.at > Some(self.client.attr(ino).await?.size) {
             return Ok(false);
         }

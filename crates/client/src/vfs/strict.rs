@@ -3,9 +3,9 @@
 //! The content layer's tokens execute them. For a server that grants none, see `compat.rs`.
 
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
+use crate::content::WritePosition;
 use crate::content::tokens::{self, TokenFile, Write};
 use crate::metadata::Xattrs;
-use crate::session::rollbacks::Base;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::history::view::is_old;
@@ -37,13 +37,15 @@ struct Handle {
     reported: AtomicU64,
     /// Those that predate it or that its `fsync` has reported.
     synced: AtomicU64,
-    /// `None` for a reader.
-    base: Option<Arc<Base>>,
 }
 
 impl Handles {
     fn get(&self, fh: u64) -> Option<Arc<Handle>> {
         self.open.read().get(&fh).cloned()
+    }
+
+    pub(super) fn flags(&self, fh: u64) -> Option<OpenFlags> {
+        self.get(fh).map(|handle| handle.flags)
     }
 
     /// Whether a handle is in strict mode.
@@ -59,14 +61,9 @@ impl Handle {
         flags: OpenFlags,
         options: StrictOptions,
         file: Arc<TokenFile>,
-        base: Option<Arc<Base>>,
     ) -> Handle {
         let [reported, synced] = [file.losses(); 2].map(AtomicU64::new);
-        Handle { ino, creds, flags, options, file, reported, synced, base }
-    }
-
-    fn check_base(&self) -> Result<()> {
-        self.base.as_deref().map_or(Ok(()), Base::check)
+        Handle { ino, creds, flags, options, file, reported, synced }
     }
 
     /// Fails once for each loss of buffered writes, if this handle can write.
@@ -172,8 +169,8 @@ impl Vfs {
         let opened = self.content.open(creds, ino, anchor).await?;
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let version = self.client.metadata.attr(ino).map_or(0, |attr| attr.content_ver);
-        let base = self.content.services.files.register_writer(opened.fh, flags, version);
-        let handle = Handle::new(ino, creds.clone(), flags, options, file, base);
+        self.content.services.files.register_writer(opened.fh, flags, version);
+        let handle = Handle::new(ino, creds.clone(), flags, options, file);
         self.strict.open.write().insert(opened.fh, Arc::new(handle));
         self.client.table().set_strict(opened.fh, flags);
         if flags.truncate
@@ -194,8 +191,8 @@ impl Vfs {
     pub(super) fn restore_strict(&self, fh: u64, ino: Ino, creds: Credentials, flags: OpenFlags) {
         let (file, options) = (self.content.tokens.open(ino, false), StrictOptions::default());
         file.record_pages();
-        let base = self.content.services.files.register_writer(fh, flags, 0);
-        let handle = Handle::new(ino, creds, flags, options, file, base);
+        self.content.services.files.register_writer(fh, flags, 0);
+        let handle = Handle::new(ino, creds, flags, options, file);
         self.strict.open.write().insert(fh, Arc::new(handle));
     }
 
@@ -220,7 +217,7 @@ impl Vfs {
             }
             read => read?,
         };
-        handle.check_losses()?;
+        handle.check_losses().and(self.may_lock(fh))?;
         read.or((!options.no_holes).then_some(0)).ok_or_else(|| handle.past_the_end(off))
     }
 
@@ -234,26 +231,39 @@ impl Vfs {
         }))
     }
 
-    /// Writes, if the handle is in strict mode. `mapped` data goes to `off` even with O_APPEND, and
-    /// is not buffered, because no flush may follow.
+    /// Fails permanently once the record locks of a handle, or the data that a write `at` this
+    /// position builds on, are lost.
+    fn check_writer(&self, fh: u64, at: WritePosition) -> Result<()> {
+        let handle = self.content.services.files.handles.get(fh)?;
+        handle.usable(false).and(at.check(handle.base.get()))
+    }
+
+    /// The same for a close or an fsync.
+    fn check_written(&self, fh: u64, flags: OpenFlags) -> Result<()> {
+        self.check_writer(
+            fh,
+            if flags.append { WritePosition::End } else { WritePosition::Offset(0) },
+        )
+    }
+
+    /// Writes, if the handle is in strict mode. Pages are not buffered, because no flush may follow.
     pub(super) async fn write_strict(
         &self,
         fh: u64,
-        off: u64,
+        at: WritePosition,
         data: &[u8],
-        mapped: bool,
     ) -> Option<Result<usize>> {
         let handle = self.strict.get(fh)?;
         let Handle { creds, flags, options, .. } = &*handle;
+        let (off, mapped) = (at.offset().unwrap_or(0), matches!(at, WritePosition::Pages(_)));
         let write = Write {
             creds,
-            at: (mapped || !flags.append).then_some(off),
+            at: at.offset(),
             data,
             may_buffer: options.write_back && !mapped,
             durable: flags.sync,
             no_holes: options.no_holes,
-            is_mapped: mapped,
-            base: handle.base.as_deref(),
+            check: &|| self.check_writer(fh, at),
         };
         let written = async {
             if !flags.write && !mapped {
@@ -289,7 +299,7 @@ impl Vfs {
     pub(super) async fn flush_strict(&self, fh: u64) -> Result<()> {
         let Some(handle) = self.strict.get(fh).filter(|it| it.flags.write) else { return Ok(()) };
         self.content.tokens.flush(&handle.file).await?;
-        handle.check_losses_at_close().and(handle.check_base())
+        handle.check_losses_at_close().and(self.check_written(fh, handle.flags))
     }
 
     /// fsync(2), if the handle is in strict mode.
@@ -299,7 +309,7 @@ impl Vfs {
             self.content.tokens.flush(&handle.file).await?;
             handle.check_losses_at_sync()?;
             self.client.flush().await?;
-            handle.check_base()
+            self.check_written(fh, handle.flags)
         };
         Some(synced.await)
     }
@@ -318,14 +328,13 @@ impl Vfs {
         fh: u64,
         size: u64,
     ) -> Result<Attr> {
-        let check_base = || self.strict.get(fh).map_or(Ok(()), |handle| handle.check_base());
         self.client.session.gate().await?;
-        check_base()?;
+        self.check_writer(fh, WritePosition::Offset(size))?;
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let attr = self.set_at_server(creds, ino, Some(fh), &set).await?;
         self.client.session.rollbacks.saw(ino, attr.content_ver);
         // The request may have waited for a restored server.
-        check_base()?;
+        self.check_writer(fh, WritePosition::Offset(size))?;
         self.content.tokens.refused.replaced(ino, Range::new(size, u64::MAX));
         Ok(attr)
     }

@@ -16,6 +16,7 @@ use crate::session::{Events, Session, SessionEntry};
 use crate::{interrupt, metadata};
 use dfs_core::access::Credentials;
 use dfs_core::event::Link;
+use dfs_core::open_mode::OpenKind;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
@@ -244,9 +245,12 @@ impl Resent<'_> {
     /// Invalidates the pages that an append has outdated.
     pub async fn append(&self, fh: u64) -> Result<()> {
         let services = &self.0.content.services;
-        let file = Arc::clone(&services.files.handles.get(fh)?.file);
-        services.page_cache.invalidate(&file, 0);
-        file.wait_for_invalidations().await;
+        let handle = services.files.handles.get(fh)?;
+        services.page_cache.invalidate(&handle.file, 0);
+        // Any other write has a page locked until its reply.
+        if handle.kind() == OpenKind::Direct {
+            handle.file.wait_for_invalidations().await;
+        }
         Ok(())
     }
 

@@ -1,8 +1,10 @@
 //! Writing files.
 
 use super::{Fallocate, Vfs};
+use crate::content::WritePosition;
 use crate::interrupt;
 use dfs_core::access::Credentials;
+use dfs_core::open_mode::OpenKind;
 use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 
@@ -20,15 +22,48 @@ impl Vfs {
         data: &[u8],
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<usize> {
-        if let Some(written) = self.write_strict(fh, off, data, false).await {
+        let appends = match self.strict.flags(fh) {
+            Some(flags) => flags.append,
+            None => self.content.services.files.handles.get(fh)?.flags.append,
+        };
+        self.write_with(fh, off, data, appends, unprivileged).await
+    }
+
+    /// Like [`write`](Vfs::write), with the current `O_APPEND` of the descriptor. If that is set,
+    /// `off` is where the kernel assumes the end.
+    pub async fn write_with(
+        &self,
+        fh: u64,
+        off: u64,
+        data: &[u8],
+        appends: bool,
+        unprivileged: Option<impl FnOnce() -> Credentials>,
+    ) -> Result<usize> {
+        let at = if appends { WritePosition::End } else { WritePosition::Offset(off) };
+        if let Some(written) = self.write_strict(fh, at, data).await {
             return written;
         }
         let written = match self.drop_set_gid(fh, unprivileged).await {
-            Ok(kill_suid) => self.content.write(fh, off, data, kill_suid).await,
+            Ok(kill_suid) => self.content.writer.write(fh, at, data, kill_suid).await,
             Err(error) => Err(error),
         };
         self.forget_if_refused(fh, off, data.len(), &written);
+        if appends {
+            self.forget_if_misplaced(fh, Range::of_len(off, data.len() as u64));
+        }
         written
+    }
+
+    /// A handle that did not append at its open writes through the kernel's pages, at an end that
+    /// may be outdated.
+    fn forget_if_misplaced(&self, fh: u64, assumed: Range) {
+        let services = &self.content.services;
+        if let Ok(handle) = services.files.handles.get(fh)
+            && handle.kind() != OpenKind::Direct
+            && handle.view().working.size() != assumed.end
+        {
+            services.page_cache.invalidate(&handle.file, 0);
+        }
     }
 
     /// The kernel copies a write into its pages first, and keeps them if the write fails. It may
@@ -56,7 +91,9 @@ impl Vfs {
         data: &[u8],
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<usize> {
-        if let Some(written) = interrupt::shield(self.write_strict(fh, off, data, true)).await {
+        if let Some(written) =
+            interrupt::shield(self.write_strict(fh, WritePosition::Pages(off), data)).await
+        {
             return written;
         }
         let kill_suid = interrupt::shield(self.drop_set_gid(fh, unprivileged)).await?;

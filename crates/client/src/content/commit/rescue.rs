@@ -345,7 +345,9 @@ fn loss_reason(refusal: &FsError, is_base_lost: bool) -> &'static str {
     match refusal.code {
         Code::NotFound | Code::Stale => "the write lease was lost, and the file is gone",
         Code::NotPermitted => "the write lease was lost, and the server refuses this mount",
-        _ if is_base_lost => "the write lease was lost, and the server has lost earlier writes",
+        _ if is_base_lost => {
+            "the write lease was lost, and the server has lost changes to the file"
+        }
         _ => CONFLICT,
     }
 }

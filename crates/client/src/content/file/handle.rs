@@ -112,7 +112,9 @@ impl Handle {
     /// Fails permanently with `Io` if the owner's record locks were lost (PROTOCOL 2.3 step 7), or
     /// if this handle's writes were moved to the recovery area (9.4) or rolled back.
     pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
-        self.base.get().filter(|_| to_write).map_or(Ok(()), |base| base.check())?;
+        // An append does not depend on what the program has read.
+        let is_positional = to_write && !self.flags.append;
+        self.base.get().filter(|_| is_positional).map_or(Ok(()), |base| base.check())?;
         let state = self.file.lock();
         let ino = self.file.ino;
         if self.is_stale.load(Ordering::Relaxed) {
@@ -127,8 +129,7 @@ impl Handle {
                 format!("unsaved bytes of inode {ino} were lost or are in the recovery area");
             return Err(FsError::new(Code::Io, text));
         }
-        // An append does not depend on what the program has read.
-        if to_write && !self.flags.append && state.lock_breaks > self.born.2 {
+        if is_positional && state.lock_breaks > self.born.2 {
             let text = format!("the lock on inode {ino} expired and another client changed it");
             return Err(FsError::new(Code::Io, text));
         }

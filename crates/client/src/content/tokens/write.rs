@@ -8,7 +8,6 @@ use super::refused::is_refusal;
 use crate::content::task::joined;
 use crate::interrupt;
 use crate::pending::queue::fences::within_request;
-use crate::session::rollbacks::Base;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::grant::Mode;
@@ -35,9 +34,8 @@ pub(crate) struct Write<'a> {
     pub(crate) durable: bool,
     /// It must not begin past the end of the file.
     pub(crate) no_holes: bool,
-    /// The kernel writes it back from a mapping.
-    pub(crate) is_mapped: bool,
-    pub(crate) base: Option<&'a Base>,
+    /// Fails if the handle can no longer write, which may be known only after a wait.
+    pub(crate) check: &'a (dyn Fn() -> Result<()> + Sync),
 }
 
 impl Tokens {
@@ -56,9 +54,7 @@ impl Tokens {
         let mut attempts = 0;
         loop {
             let permit = self.permit(Access { file, creds, mode: Mode::Write, range }).await?;
-            write
-                .base
-                .map_or(Ok(()), if write.is_mapped { Base::check_pages } else { Base::check })?;
+            (write.check)()?;
             let range = within_limit(at.unwrap_or(permit.size), len)?;
             if write.no_holes && range.start > permit.size {
                 return Ok(false);

@@ -1,7 +1,7 @@
 //! copy_file_range(2). The target shares the source's objects, so no data is transferred. A range
 //! too small to become an object is copied locally and committed like a write.
 
-use super::Writer;
+use super::{WritePosition, Writer};
 use crate::client::Client;
 use crate::content::commit::lacks_room;
 use crate::content::file::File;
@@ -61,7 +61,9 @@ impl Writer {
             let bytes = self.reader.read_for(&from, src_off, len as u32, false).await?;
             self.services.page_cache.copied();
             let kill_suid = !to.creds.may(Privilege::SetId);
-            return Ok(self.write(dst, dst_off, &bytes, kill_suid).await? as u64);
+            return Ok(
+                self.write(dst, WritePosition::Offset(dst_off), &bytes, kill_suid).await? as u64
+            );
         }
         match self.committer.commit(&from.file).await {
             // The caller then falls back to reading and writing.

@@ -22,6 +22,7 @@ use crate::handover::Outcome;
 use crate::interrupt;
 use crate::pending::queue::Place;
 use crate::pending::queue::fences::current_request;
+use crate::session::rollbacks::Base;
 use dfs_core::inode_state::Effect;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::open_mode::OpenKind;
@@ -42,7 +43,7 @@ type Write = fn(&WorkingFile, u64, &[u8]) -> Result<()>;
 
 /// The position of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WritePosition {
+pub(crate) enum WritePosition {
     Offset(u64),
     /// The current end of the file.
     End,
@@ -51,6 +52,22 @@ enum WritePosition {
 }
 
 impl WritePosition {
+    pub(crate) fn offset(self) -> Option<u64> {
+        match self {
+            WritePosition::Offset(off) | WritePosition::Pages(off) => Some(off),
+            WritePosition::End => None,
+        }
+    }
+
+    /// Fails if a write here would build on data that the server has lost.
+    pub(crate) fn check(self, base: Option<&Arc<Base>>) -> Result<()> {
+        match (self, base) {
+            (WritePosition::Offset(_), Some(base)) => base.check(),
+            (WritePosition::Pages(_), Some(base)) => base.check_pages(),
+            _ => Ok(()),
+        }
+    }
+
     fn behind(self, bytes: u64) -> WritePosition {
         match self {
             WritePosition::Offset(off) => WritePosition::Offset(off + bytes),
@@ -77,12 +94,11 @@ impl Writer {
     pub(crate) async fn write(
         &self,
         fh: u64,
-        off: u64,
+        at: WritePosition,
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
         let handle = self.services.files.writable_handle(fh)?;
-        let at = if handle.flags.append { WritePosition::End } else { WritePosition::Offset(off) };
         if data.is_empty() {
             return Ok(0);
         }
@@ -130,6 +146,7 @@ impl Writer {
     async fn lease_for(&self, handle: &Handle) -> Result<LeaseRequest> {
         let lease_request = LeaseRequest::for_handle(handle);
         self.services.leases.lease(&handle.file, &lease_request).await?;
+        handle.base.get().map_or(Ok(()), |base| base.check())?;
         handle.usable(true).map(|()| lease_request)
     }
 
@@ -242,7 +259,7 @@ impl Writer {
             }
             self.check_quota(file, at, data.len() as u64).await?;
             handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
-            handle.base.get().filter(|_| is_page).map_or(Ok(()), |base| base.check_pages())?;
+            at.check(handle.base.get())?;
             let staged = match at {
                 WritePosition::End => {
                     let _gate = file.gate.write().await;
@@ -285,12 +302,7 @@ impl Writer {
     /// ignore the error of `close`.
     async fn check_quota(&self, file: &File, at: WritePosition, len: u64) -> Result<()> {
         let working = Arc::clone(&file.view().working);
-        let start = if let WritePosition::Offset(off) | WritePosition::Pages(off) = at {
-            off
-        } else {
-            working.size()
-        };
-        let end = start.saturating_add(len);
+        let end = at.offset().unwrap_or(working.size()).saturating_add(len);
         let fits = end <= working.size() || file.lock().bytes_max.is_none_or(|max| end <= max);
         if fits || self.services.client.pending.creates.has(file.ino) {
             return Ok(());

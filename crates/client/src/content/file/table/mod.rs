@@ -18,7 +18,6 @@ use crate::content::file::pages::{PageStates, Pages};
 use crate::content::file::view::View;
 use crate::handover;
 use crate::pending::queue::lost_lock;
-use crate::session::rollbacks::Base;
 use crate::types::OpenFlags;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
@@ -238,18 +237,14 @@ impl FileTable {
     }
 
     /// Has a handle fail once the server has lost `version` or a later one, if `flags` can write.
-    pub(crate) fn register_writer(
-        &self,
-        fh: u64,
-        flags: OpenFlags,
-        version: u64,
-    ) -> Option<Arc<Base>> {
-        let handle = flags.write.then(|| self.handles.get(fh))?.ok()?;
-        let (ino, rollbacks) = (handle.file.ino, &self.client.session.rollbacks);
-        let base =
+    pub(crate) fn register_writer(&self, fh: u64, flags: OpenFlags, version: u64) {
+        if flags.write
+            && let Ok(handle) = self.handles.get(fh)
+        {
+            let (ino, rollbacks) = (handle.file.ino, &self.client.session.rollbacks);
             handle.base.get_or_init(|| rollbacks.add(ino, fh, flags, self.client.table()).into());
-        rollbacks.saw(ino, version);
-        Some(Arc::clone(base))
+            rollbacks.saw(ino, version);
+        }
     }
 
     /// The handle, if it may write. One that was opened under a lost lock may not.
