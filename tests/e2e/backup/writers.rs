@@ -5,10 +5,10 @@ use crate::history::sh;
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::relay::Relay;
 use dfs_tests::restarts::Keeper;
-use dfs_tests::{sys, world};
+use dfs_tests::{sys, wait, world};
 use nix::libc::{EIO, O_APPEND, O_RDWR};
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
@@ -165,6 +165,25 @@ fn regression_fsync_succeeds_if_a_restore_has_left_its_file_unchanged() {
         sh(w, &server, "rm -r data; dfs restore copy data");
         server.start();
         sh(w, &server, "eventually test -e saved; test $(dfs cat /f) = xy");
+    });
+}
+
+#[test]
+fn regression_append_does_not_follow_buffered_ones_that_a_restore_has_refused() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").option("mode=strict,write_back=on");
+        let a = builder.source(relay.address().to_string()).start();
+        sh(w, &server, "printf old > a/f; sync a/f; dfs backup copy; dfs restore copy spare");
+        let spare = w.server_builder().short_session().data(&w.dir().join("spare")).start();
+        let mut file = File::options().append(true).open(a.at("f")).unwrap();
+        file.write_all(b"1").unwrap();
+        relay.redirect(spare.address());
+        // The first write that waits for the new session also finds the loss.
+        wait::until_true(LIMIT, "an append fails", || file.write_all(b"2").is_err());
+        drop(file);
+        sh(w, &spare, "test $(dfs cat /f) = old");
     });
 }
 

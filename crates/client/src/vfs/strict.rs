@@ -263,7 +263,10 @@ impl Vfs {
             may_buffer: options.write_back && !mapped,
             durable: flags.sync,
             no_holes: options.no_holes,
-            check: &|| self.check_writer(fh, at),
+            check: &|| {
+                handle.check_losses()?;
+                self.check_writer(fh, at).and(self.check_written(fh, *flags))
+            },
         };
         let written = async {
             if !flags.write && !mapped {
