@@ -2,11 +2,13 @@
 
 use super::{LIMIT, STEP};
 use dfs_tests::mount::Mount;
-use dfs_tests::restarts::{self, Killer};
+use dfs_tests::relay::Relay;
+use dfs_tests::restarts::{self, Keeper, Killer};
 use dfs_tests::shell::Running;
 use dfs_tests::{shell, sizes, wait, world};
 use nix::sys::signal::Signal;
 use rand::RngExt;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -261,5 +263,43 @@ fn sqlite_keeps_every_row_across_restarts_of_the_daemon() {
         writers.iter_mut().for_each(Writer::write);
         writers.into_iter().for_each(Writer::kill);
         killer.finish(w, a.cache(), format!("{} and {} rows", shared.check(&b), wal.check(&b)));
+    });
+}
+
+#[test]
+fn regression_sqlite_does_not_write_its_log_after_it_has_lost_its_locks() {
+    // Runs statements, and commits when the file `MOUNT.go` exists.
+    const CONNECT: &str = r#"connect() {
+        ( timeout 200 python3 -c "
+import os, sqlite3, time
+db = sqlite3.connect('$1/db', timeout=100, isolation_level=None)
+db.executescript('''$2''')
+open('$1.ready', 'w')
+while not os.path.exists('$1.go'):
+    time.sleep(0.1)
+db.commit()
+db.close()" && touch $1.ok; touch $1.done ) >$1.log 2>&1 &
+        eventually test -e $1.ready
+    };"#;
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").option("restart");
+        let (a, _b) = (builder.source(relay.address().to_string()).start(), w.mount(&server, "b"));
+        let sh = |script| crate::history::sh(w, &server, &format!("{CONNECT} {script}"));
+        sh("connect a 'pragma journal_mode=wal; create table t(n); insert into t values(1);
+            begin immediate; insert into t values(2)'; sync a/db-wal");
+        // SQLite itself may get SIGBUS from its index before it writes.
+        let mut log = std::fs::File::options().read(true).write(true).open(a.at("db-wal")).unwrap();
+        Keeper::of(&a).kill();
+        sh("sync a/db-wal; ls a");
+        relay.cut();
+        sh("ls b; echo >b/new; sync b/new; connect b 'insert into t values(3)'");
+        relay.silence();
+        sh("eventually ls a/new");
+        assert_eq!(log.write(b"x").unwrap_err().raw_os_error(), Some(nix::libc::EIO));
+        sh("touch a.go; eventually test -e a.done; test ! -e a.ok
+            touch b.go; eventually test -e b.ok; test ! -e b/db-wal
+            test $(sqlite3 -init /dev/null a/db 'select group_concat(n) from t') = 1,3");
     });
 }

@@ -4,6 +4,7 @@ use super::{Key, Kind, Table};
 use crate::types::OpenFlags;
 use dfs_core::Ino;
 use dfs_core::access::Credentials;
+use dfs_core::name::Name;
 use dfs_proto::{convert, v1};
 use prost::Message;
 
@@ -41,6 +42,12 @@ pub(crate) struct HandleEntry {
     /// The directory has small positions.
     #[prost(bool, tag = "8")]
     pub(crate) has_small_positions: bool,
+    /// The directory in which a file was opened.
+    #[prost(uint64, tag = "9")]
+    pub(crate) dir: u64,
+    /// Its name there; empty if unknown.
+    #[prost(bytes = "vec", tag = "10")]
+    pub(crate) name: Vec<u8>,
 }
 
 /// Why a handle fails from now on.
@@ -77,6 +84,12 @@ impl HandleEntry {
     ) -> HandleEntry {
         let (opener, flags) = (Some(convert::credentials_to(creds)), to_bits(flags));
         HandleEntry { ino: ino.0, opener, request, flags, ..HandleEntry::default() }
+    }
+
+    pub(crate) fn opened_at(self, place: Option<(Ino, Name)>) -> HandleEntry {
+        let (dir, name) =
+            place.map(|(dir, name)| (dir.0, name.as_bytes().into())).unwrap_or_default();
+        HandleEntry { dir, name, ..self }
     }
 
     pub(crate) fn creds(&self) -> Credentials {

@@ -198,6 +198,17 @@ impl Metadata {
         self.last_path(ino).escape_ascii().to_string()
     }
 
+    /// The directory and the name by which an inode was seen last.
+    pub(crate) fn last_place(&self, ino: Ino) -> Option<(Ino, Name)> {
+        let locations = self.locations();
+        locations.dir(ino).zip(locations.name(ino))
+    }
+
+    /// Records the [`last_place`](Self::last_place) that an earlier daemon knew.
+    pub(crate) fn inherit_place(&self, dir: Ino, name: &Name, ino: Ino) {
+        self.locations().record_location(dir, name, ino);
+    }
+
     /// The name by which an inode was seen last, if that is still known.
     pub fn last_name(&self, ino: Ino) -> Option<Name> {
         self.locations().name(ino)

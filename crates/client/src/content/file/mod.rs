@@ -18,6 +18,7 @@ use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::early_upload::EarlyUploads;
 use dfs_core::inode_state::InodeState;
 use dfs_core::limits::{COMMIT_EVERY, COMMIT_EVERY_APPEND, LEASE_HOLD_MIN_APPEND};
+use dfs_core::name::Name;
 use dfs_core::open_mode::OpenMode;
 use dfs_core::time::Timestamp;
 use dfs_core::{Fence, FsError, Ino};
@@ -136,6 +137,8 @@ pub(crate) struct State {
     pub(crate) lock_lost_at: Option<u64>,
     /// How often another client changed the file after such a loss; writers opened before fail.
     pub(crate) lock_breaks: u64,
+    /// Its directory and name at the last open for writing.
+    pub(crate) place: Option<(Ino, Name)>,
     /// A version of it that the server has announced as lost. Any other one replaces that.
     pub(crate) lost_version: Option<u64>,
     /// The number of failed commits.
@@ -214,6 +217,7 @@ impl File {
                 lock_losses: 0,
                 lock_lost_at: None,
                 lock_breaks: 0,
+                place: None,
                 lost_version: None,
                 failures: 0,
                 failure: None,

@@ -9,6 +9,7 @@ use crate::handover::{HandleEntry, Kind, Loss, VersionEntry};
 use crate::pending::queue::fences::Origin;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::Credentials;
+use dfs_core::name::Name;
 use dfs_core::open_mode::Env;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
@@ -18,6 +19,9 @@ impl Opener {
     /// Restores a handle without a request. Its file stays on the version that it had.
     pub(crate) fn restore(&self, fh: u64, entry: &HandleEntry) -> Result<Arc<File>> {
         let (ino, table) = (Ino(entry.ino), self.services.client.table());
+        if let Ok(name) = Name::new(entry.name.as_slice()) {
+            self.services.client.metadata.inherit_place(Ino(entry.dir), &name, ino);
+        }
         let cached = self.services.cache.get(ino)?.map(|it| (it.version(), it.size()));
         let recorded = table.get(Kind::Version.of(ino.0)).map(|it: VersionEntry| (it.ver, it.size));
         let (ver, size) = recorded.or(cached).unwrap_or_default();

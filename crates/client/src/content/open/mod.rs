@@ -204,6 +204,7 @@ impl Opener {
         self.services.client.table().put(handover::Kind::File.of(fh), || HandleEntry {
             snapshot: handle.snapshot.as_ref().map(|view| view.working.version()),
             ..HandleEntry::new(file.ino, creds, flags, current_request())
+                .opened_at(self.services.client.metadata.last_place(file.ino))
         });
         self.services.files.register_writer(fh, flags, file.view().working.version());
         self.services.files.wakeups.opened.wake();

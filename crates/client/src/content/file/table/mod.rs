@@ -244,6 +244,9 @@ impl FileTable {
             let (ino, rollbacks) = (handle.file.ino, &self.client.session.rollbacks);
             handle.base.get_or_init(|| rollbacks.add(ino, fh, flags, self.client.table()).into());
             rollbacks.saw(ino, version);
+            if let Some(place) = self.client.metadata.last_place(ino) {
+                handle.file.lock().place = Some(place);
+            }
         }
     }
 
