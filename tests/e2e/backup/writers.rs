@@ -124,7 +124,8 @@ fn regression_lock_is_lost_at_a_restored_server_with_the_same_epoch() {
         let server = w.server_builder().short_session().start();
         let relay = Relay::to(server.address());
         let builder = |name| w.mount_builder(&server, name).source(relay.address().to_string());
-        let (a, b) = (builder("a").start(), builder("b").option("mode=strict").start());
+        let a = builder("a").option("restart").start();
+        let b = builder("b").option("mode=strict").start();
         sh(w, &server, "printf old | tee a/f b/g; sync a/f b/g");
         server.kill();
         // Unlike a backup, it has the sessions.
@@ -138,6 +139,7 @@ fn regression_lock_is_lost_at_a_restored_server_with_the_same_epoch() {
         server.start();
         let _c = w.mount(&server, "c");
         sh(w, &server, "flock c/f flock c/g touch c/new");
+        Keeper::of(&a).kill();
         relay.silence();
         sh(w, &server, "eventually ls a/new b/new");
         for file in &files {

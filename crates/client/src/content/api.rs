@@ -104,7 +104,7 @@ impl Content {
     ) -> Result<usize> {
         let handle = self.services.files.handles.get(fh)?;
         let (ino, refused) = (handle.file.ino, &self.tokens.refused);
-        // The kernel does not repeat a failed write of a page, which has the stores of all processes.
+        // A page has the stores of all processes, and the kernel does not repeat a failed write.
         // The request names whichever thread has started it, even that of a killed daemon.
         let error = match interrupt::shield(self.writer.stage_pages(fh, off, data, kill_suid)).await
         {

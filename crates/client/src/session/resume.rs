@@ -97,6 +97,7 @@ impl Session {
             return Ok(false);
         }
         (state.leader_epoch, state.reclaimed_epoch) = (entry.leader_epoch, entry.reclaimed_epoch);
+        state.attached.starts = entry.known.iter().flat_map(|it| it.starts.clone()).collect();
         // A server in its grace period names no term.
         state.term = state.term.max(Duration::from_millis(entry.term_ms));
         self.ops.follow_predecessor(first_op);

@@ -246,7 +246,7 @@ impl Vfs {
         )
     }
 
-    /// Writes, if the handle is in strict mode. Pages are not buffered, because no flush may follow.
+    /// Writes, if the handle is in strict mode. Pages are not buffered, since no flush may follow.
     pub(super) async fn write_strict(
         &self,
         fh: u64,

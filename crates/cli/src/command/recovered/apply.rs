@@ -128,7 +128,8 @@ fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Fail
             let bytes = found.missing().iter().map(|range| range.len()).sum();
             let bytes = dfs_paths::text::size(bytes);
             let text = format!("{bytes} were not in the cache, and the file has changed since");
-            let hint = "--force takes them from the current file, or writes zeros if it was deleted";
+            let hint =
+                "--force takes them from the current file, or writes zeros if it was deleted";
             found.failure(text).hint(hint)
         }
     }
