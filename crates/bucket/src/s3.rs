@@ -124,10 +124,14 @@ impl Backend for S3 {
     fn get(&self, key: String, first: Option<u64>) -> BoxFuture<'_, Result<Bytes>> {
         let (client, path) = (self.client.clone(), Path::from(key));
         self.run(async move {
-            match first {
-                Some(len) => client.get_range(&path, 0..len).await,
-                None => client.get(&path).await?.bytes().await,
+            if let Some(len) = first {
+                match client.get_range(&path, 0..len).await {
+                    // An empty value has no range at all.
+                    Err(error) if classify(&error, &[]).message.starts_with("InvalidRange:") => {}
+                    start => return start,
+                }
             }
+            client.get(&path).await?.bytes().await
         })
     }
 

@@ -108,6 +108,11 @@ fn backup_of_a_server_with_a_bucket_needs_no_bucket() {
                 "dfs get /tree got; diff -r --no-dereference want/tree got; rm -r got",
             );
         }
+        server.stop();
+        site.s3.keys("/objects/").iter().for_each(|key| site.s3.put(key, b""));
+        site.sh(&server, "rm -rf data/objects/?? data/bucket.db*");
+        server.start();
+        site.fails(&server, "dfs backup local", "the backup keeps its intact copy");
     });
 }
 
