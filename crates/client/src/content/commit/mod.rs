@@ -149,7 +149,8 @@ impl Committer {
                 committer.services.files.refusals.lock().extend(refusal);
                 committer.recover_if_unsavable(&task_file, e).await;
                 let mut state = task_file.lock();
-                state.failures += 1;
+                // A restored server is read-only at first, and a later commit saves the data.
+                state.failures += u64::from(e.code != Code::ReadOnly);
                 if e.code == Code::QuotaExceeded {
                     // The next write that extends the file asks the server.
                     state.bytes_max = Some(0);

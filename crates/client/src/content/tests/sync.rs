@@ -75,3 +75,17 @@ fn older_version_is_adopted_only_after_a_rollback() {
         }
     });
 }
+
+#[test]
+fn regression_fsync_succeeds_once_the_server_is_no_longer_read_only() {
+    run(async {
+        let (rig, fh) = Rig::with_new_file().await;
+        let other = rig.open(7, "rw").await;
+        rig.content.write(fh, 0, b"bytes", false).await.unwrap();
+        rig.fake.lock().refuse = Some(Code::ReadOnly);
+        assert_eq!(rig.content.fsync(fh).await.unwrap_err().code, Code::ReadOnly);
+        rig.fake.lock().refuse = None;
+        rig.content.fsync(other).await.unwrap();
+        assert_eq!(rig.fake.lock().bytes(7), b"bytes");
+    });
+}
