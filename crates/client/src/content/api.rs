@@ -1,5 +1,5 @@
-//! The public operations of the content layer. Each is forwarded to the component that implements
-//! it.
+//! The public operations of the content layer. Most are forwarded to the component that implements
+//! them.
 
 use super::file::pages::Pages;
 use super::version::cache_full;

@@ -113,7 +113,15 @@ impl Handle {
     /// if this handle's writes were moved to the recovery area (9.4) or rolled back.
     pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
         // An append does not depend on what the program has read.
-        let is_positional = to_write && !self.flags.append;
+        self.check(to_write, to_write && !self.flags.append)
+    }
+
+    /// The same for a change at an offset, which a handle that was opened to append can make too.
+    pub(crate) fn usable_at_offset(&self) -> Result<()> {
+        self.check(true, true)
+    }
+
+    fn check(&self, to_write: bool, is_positional: bool) -> Result<()> {
         self.base.get().filter(|_| is_positional).map_or(Ok(()), |base| base.check())?;
         let state = self.file.lock();
         let ino = self.file.ino;

@@ -1,6 +1,7 @@
 //! Tests of the durability that commits request.
 
 use super::rig::{Rig, flags, root, run};
+use crate::content::WritePosition;
 use crate::content::remote::{ContentRequest, Update};
 use crate::types::OpenFlags;
 use crate::vfs::Vfs;
@@ -87,5 +88,22 @@ fn regression_fsync_succeeds_once_the_server_is_no_longer_read_only() {
         rig.fake.lock().refuse = None;
         rig.content.fsync(other).await.unwrap();
         assert_eq!(rig.fake.lock().bytes(7), b"bytes");
+    });
+}
+
+#[test]
+fn regression_appender_can_only_append_after_its_lock_was_broken() {
+    run(async {
+        let rig = Rig::build(|_| {}, |_, fake| fake.lock().put(7, b"other")).await;
+        let appending = OpenFlags { append: true, ..flags("w") };
+        let fh = rig.content.open(&root(), Ino(7), appending).await.unwrap().fh;
+        rig.content.services.files.find(Ino(7)).unwrap().lock().lock_breaks += 1;
+        let writer = &rig.content.writer;
+        let written = writer.write(fh, WritePosition::Offset(0), b"x", false).await;
+        assert_eq!(written.unwrap_err().code, Code::Io);
+        assert_eq!(writer.set_size(&root(), Ino(7), Some(fh), 0).await.unwrap_err().code, Code::Io);
+        writer.write(fh, WritePosition::End, b"+", false).await.unwrap();
+        rig.content.fsync(fh).await.unwrap();
+        assert_eq!(rig.fake.lock().bytes(7), b"other+");
     });
 }

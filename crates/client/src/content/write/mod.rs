@@ -146,8 +146,7 @@ impl Writer {
     async fn lease_for(&self, handle: &Handle) -> Result<LeaseRequest> {
         let lease_request = LeaseRequest::for_handle(handle);
         self.services.leases.lease(&handle.file, &lease_request).await?;
-        handle.base.get().map_or(Ok(()), |base| base.check())?;
-        handle.usable(true).map(|()| lease_request)
+        handle.usable_at_offset().map(|()| lease_request)
     }
 
     /// Implements [`Content::write_now`](crate::content::Content::write_now).
@@ -258,7 +257,12 @@ impl Writer {
                 self.services.leases.update_append_flag(file, &lease_request).await?;
             }
             self.check_quota(file, at, data.len() as u64).await?;
-            handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
+            let usable = if at == WritePosition::End {
+                handle.usable(true)
+            } else {
+                handle.usable_at_offset()
+            };
+            usable.and(place.as_deref().map_or(Ok(()), Place::check))?;
             at.check(handle.base.get())?;
             let staged = match at {
                 WritePosition::End => {
