@@ -117,6 +117,8 @@ pub struct Caller {
     pub is_ephemeral: bool,
     /// What the client assumed when it applied the change locally, if it says so.
     pub precondition: Option<ClientBaseline>,
+    /// The lapse up to which the client has checked the request against its losses, if it says so.
+    pub(crate) checked_lapse: Option<Seq>,
 }
 
 /// The state on which a client has applied a change ahead of the server.
@@ -226,6 +228,7 @@ impl NameServer {
                 last_lapse: Seq(caller.last_lapse),
                 version: caller.expected_version,
             }),
+            checked_lapse: caller.guarded.then_some(Seq(caller.last_lapse)),
         }
     }
 

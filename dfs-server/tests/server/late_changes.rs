@@ -138,6 +138,47 @@ fn regression_late_change_is_checked_by_version_also_after_a_restart() {
 }
 
 #[test]
+fn guarded_change_is_refused_if_a_lapse_has_overtaken_it() {
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start(dir.path()).await;
+        let mut a = Client::connect(&server, 1).await;
+        let ino = a.make("f", b"data").await.ino;
+        lapse(&mut a).await;
+        let (_control, attached) = a.try_attach().await;
+        let caller = Caller { guarded: true, ..a.next_caller() };
+        let set = Some(SetAttr { size: Some(1), ..Default::default() });
+        for (last_lapse, expected) in [(0, Err(Code::Fenced)), (attached.last_lapse, Ok(1))] {
+            let caller = Some(Caller { last_lapse, ..caller.clone() });
+            let request = SetAttrReq { caller, ino, set, ..Default::default() };
+            let reply = a.meta.set_attr(request).await.unwrap().into_inner().into_result();
+            assert_eq!(reply.map(|it| it.attr.unwrap().size).map_err(|it| it.code), expected);
+        }
+    });
+}
+
+#[test]
+fn regression_rescued_data_is_not_committed_under_a_record_lock_of_another_client() {
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start_without_expiry(dir.path()).await;
+        let (mut a, mut b) = (Client::connect(&server, 1).await, Client::connect(&server, 2).await);
+        let ino = create(&mut a, "f").await;
+        let base_ver = a.lookup("f").await.attr.unwrap().content_ver;
+        let rescue = RescueReq { caller: None, ino, base_ver, fence: 1 };
+        let request = a.ask(rescue.clone());
+        let reply = a.coherence.rescue(request).await.unwrap().into_inner().into_result();
+        let Grant { id: grant, fence, .. } = reply.unwrap().grant.unwrap();
+        assert_eq!(b.ask_code(LockReq { ino, ..Default::default() }).await, None);
+        let commit = CommitReq { ino, grant, fence, base_ver, size: 1, ..Default::default() };
+        assert_eq!(a.ask_code(commit.clone()).await, Some(Code::Fenced));
+        assert_eq!(a.ask_code(RescueReq { fence, ..rescue }).await, Some(Code::Fenced));
+        assert_eq!(b.ask_code(CloseReq::default()).await, None);
+        assert_eq!(a.ask_code(commit).await, None);
+    });
+}
+
+#[test]
 fn removal_or_rename_of_another_inode_than_expected_is_refused() {
     run_within(LIMIT, async {
         let dir = tempfile::tempdir().unwrap();

@@ -140,6 +140,19 @@ impl GrantTable {
         out
     }
 
+    /// Revokes the grants of a lapsed session on a file whose record locks it has lost (K12).
+    pub fn revoke_all(
+        &mut self,
+        now: BootTime,
+        session: SessionId,
+        ino: Ino,
+        seq: &mut Sequencer,
+    ) -> Vec<Effect> {
+        let mut out = Vec::new();
+        self.with_manager(ino, now, seq, &mut out, |it, step| it.revoke_all(session, step));
+        out
+    }
+
     /// The time at which the next `Tick` is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
         self.deadlines.next()

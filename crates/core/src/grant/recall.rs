@@ -118,6 +118,12 @@ impl Manager {
         step.out.push(Effect::JournalLost { session, ino, id, fence });
     }
 
+    pub(super) fn revoke_all(&mut self, session: SessionId, step: &mut Step) {
+        let own = self.grants.values().filter(|held| held.grant.session == session);
+        let valid = own.filter(|held| held.state != State::Revoking).map(|held| held.grant.id);
+        Vec::from_iter(valid).into_iter().for_each(|id| self.revoke(id, step));
+    }
+
     /// K11
     pub(super) fn lost_durable(&mut self, id: GrantId, step: &mut Step) {
         if self.grants.get(&id).is_none_or(|held| held.state != State::Revoking) {

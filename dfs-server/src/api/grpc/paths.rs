@@ -338,7 +338,7 @@ impl Paths for Services {
         self.answer("paths.make_link", NOBODY, async {
             let req = req.into_inner();
             let (user, place) = (self.user(req.user), place_from(req.place)?);
-            let made = self.paths.make_link(&user, &place, req.target.into()).await?;
+            let made = Box::pin(self.paths.make_link(&user, &place, req.target.into())).await?;
             Ok(node_rep(&place, made))
         })
         .await

@@ -258,6 +258,7 @@ impl Leases {
         }
         let now = self.state.clock.now();
         self.state.lock().admit(now, caller)?;
+        self.state.lock().may_rescue(caller.sid, ino)?;
         let event = |req| {
             grant::Event::Rescue(grant::Rescue {
                 req,
@@ -273,6 +274,7 @@ impl Leases {
         if (is_base || planted(Fault::NoBaseCheck))
             && self.lock_check.not_locked_by_others(caller, ino).is_ok()
         {
+            self.state.lock().rescued.insert(grant.fence);
             return Ok(grant);
         }
         self.end(caller, Guard { ino, grant: grant.id, fence: grant.fence });

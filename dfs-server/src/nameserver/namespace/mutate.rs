@@ -310,6 +310,9 @@ impl Mutator {
         // Also after an error, which can leave the outcome unknown.
         self.coherence.recent.record(&changed, self.state.clock.wall());
         let done = done?;
+        for guard in &mutation.guards {
+            self.state.lock().rescued.remove(&guard.fence);
+        }
         let mut applied = self.applied(caller, running, done)?;
         self.coherence.announce(changed);
         let dirs: Vec<Ino> = directories_of(&applied.outcome).collect();

@@ -86,6 +86,7 @@ impl EphemeralSession {
             done_below: op,
             who,
             precondition: None,
+            checked_lapse: None,
             is_ephemeral: true,
         }
     }

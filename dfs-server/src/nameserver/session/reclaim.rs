@@ -53,7 +53,7 @@ impl Sessions {
             refused.extend(self.reclaim_grant(&mut machines, now, sid, &claim).err());
         }
         for claim in locks {
-            refused.extend(reclaim_lock(&mut machines, now, sid, &claim).err());
+            refused.extend(reclaim_lock(&mut machines, now, caller, &claim).err());
         }
         for item in &refused {
             machines.session(now, Event::Conflict { sid, item: *item });
@@ -158,13 +158,15 @@ fn lost_grant(claim: &v1::ReclaimGrant) -> LostItem {
 fn reclaim_lock(
     machines: &mut Machines,
     now: BootTime,
-    sid: SessionId,
+    caller: &Caller,
     claim: &v1::ReclaimLock,
 ) -> Result<(), LostItem> {
-    let ino = ino_from(claim.ino);
+    let (sid, ino) = (caller.sid, ino_from(claim.ino));
     let item = LostItem::Locks { ino };
     let range = lock::range_of(claim.start, claim.end).map_err(|_| item)?;
-    if !machines.sessions.may_reclaim(sid, item) {
+    // Locks are revoked only during a lapse, so such a client claims none of those.
+    let knows_losses = caller.checked_lapse == Some(machines.lapses.last(sid));
+    if !knows_losses && !machines.sessions.may_reclaim(sid, item) {
         return Err(item);
     }
     let (owner, kind) = (Owner { session: sid, owner: claim.owner }, lock_kind_from(claim.kind()));

@@ -30,6 +30,13 @@ impl Lapses {
         self.0.get(&sid).copied().unwrap_or_default()
     }
 
+    /// Fails with `Fenced` if a request was checked before the latest lapse of its session.
+    pub(crate) fn check(&self, sid: SessionId, checked: Option<Seq>) -> Result<()> {
+        let is_current = checked.is_none_or(|lapse| lapse == self.last(sid));
+        require!(is_current, Fenced, "session {sid} has lapsed since the request was sent");
+        Ok(())
+    }
+
     pub(crate) fn set(&mut self, sid: SessionId, lapse: Seq) {
         self.0.insert(sid, lapse);
     }

@@ -25,8 +25,8 @@ use dfs_core::lock::{self, LockTable};
 use dfs_core::range::Range;
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, SessionTable};
-use dfs_core::{BootTime, FsError, Ino, RequestId, Result, Seq, SessionId, negotiate};
-use std::collections::{HashMap, VecDeque};
+use dfs_core::{BootTime, Fence, FsError, Ino, RequestId, Result, Seq, SessionId, negotiate};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
@@ -36,6 +36,8 @@ pub struct Machines {
     pub sessions: SessionTable,
     /// Read and write leases.
     pub grants: GrantTable,
+    /// The leases from `Rescue` that have had no commit yet.
+    pub(crate) rescued: HashSet<Fence>,
     /// Callback promises and invalidations.
     pub hub: CallbackManager,
     /// Record locks.
@@ -89,6 +91,7 @@ impl Machines {
                 ..session::Config::default()
             }),
             grants: GrantTable::new(),
+            rescued: HashSet::new(),
             hub: CallbackManager::new(callback::Config {
                 pushes_above,
                 ..callback::Config::default()
@@ -244,6 +247,10 @@ impl Machines {
     /// `Fenced` unless the caller has the grants that the mutation needs.
     pub fn holds(&self, caller: &Caller, mutation: &Mutation) -> Result<()> {
         let Mutation { guards, ranges, .. } = mutation;
+        self.lapses.check(caller.sid, caller.checked_lapse)?;
+        for guard in guards.iter().filter(|guard| self.rescued.contains(&guard.fence)) {
+            self.may_rescue(caller.sid, guard.ino)?;
+        }
         if !ranges.is_empty() {
             let ino = guards.first().map_or(Ino(0), |guard| guard.ino);
             let tokens = guards.iter().map(|guard| guard.grant);
@@ -253,6 +260,15 @@ impl Machines {
             let Guard { ino, grant, fence } = *guard;
             self.grants.check_commit(caller.sid, ino, grant, fence, Range::ALL)
         })
+    }
+
+    /// Fails with `Fenced` if another session has a record lock on the file. Data that has lost its
+    /// lease may have lost a lock too, and must not change what the next holder has read.
+    pub(crate) fn may_rescue(&self, sid: SessionId, ino: Ino) -> Result<()> {
+        let mut locks = self.locks.locks_from(ino).take_while(|(of, ..)| *of == ino);
+        let is_locked = locks.any(|(_, lock, waits)| waits.is_none() && lock.owner.session != sid);
+        require!(!is_locked, Fenced, "another client has locked inode {ino}");
+        Ok(())
     }
 
     /// Allocates `count` consecutive sequence numbers and returns the first.
@@ -350,6 +366,7 @@ impl Machines {
     /// Checks that the session is live and that its client still awaits this call's reply.
     pub fn admit(&mut self, now: BootTime, caller: &Caller) -> Result<()> {
         self.sessions.check(caller.sid, caller.epoch, now)?;
+        self.lapses.check(caller.sid, caller.checked_lapse)?;
         self.replay.admit(caller.sid, caller.op, caller.done_below)
     }
 
@@ -366,7 +383,7 @@ impl Machines {
             }
             grant::Effect::RecallPart { grant, range } => self.outboxes.recall_part(&grant, range),
             grant::Effect::Revoked { session, ino, id, fence } => {
-                self.uploads.grant_ended(fence);
+                self.grant_ended(fence);
                 self.outboxes.revoked(session, ino, id, fence);
             }
             grant::Effect::JournalLost { session, ino, id, fence } => {
@@ -375,8 +392,13 @@ impl Machines {
             }
             // The caller of the release or reclaim reads the table itself.
             grant::Effect::Reclaimed { .. } | grant::Effect::Fenced { .. } => {}
-            grant::Effect::Dropped { fence, .. } => self.uploads.grant_ended(fence),
+            grant::Effect::Dropped { fence, .. } => self.grant_ended(fence),
         }
+    }
+
+    fn grant_ended(&mut self, fence: Fence) {
+        self.uploads.grant_ended(fence);
+        self.rescued.remove(&fence);
     }
 
     fn lock_effect(&mut self, now: BootTime, effect: lock::Effect, queue: &mut VecDeque<Effect>) {
@@ -388,6 +410,8 @@ impl Machines {
             lock::Effect::JournalLost { session, ino } => {
                 self.record_revocation(now, session, LostItem::Locks { ino }, queue);
                 self.record(Entry::Nothing, Continuation::Locks { ino, session });
+                let revoked = self.with_seq(|m, seq| m.grants.revoke_all(now, session, ino, seq));
+                queue.extend(revoked.into_iter().map(Effect::Grant));
             }
         }
     }
