@@ -21,6 +21,7 @@ mod kills;
 mod leases;
 mod libraries;
 mod locks;
+mod lost_locks;
 mod mistakes;
 mod model;
 mod mount_queries;

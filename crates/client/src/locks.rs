@@ -11,6 +11,9 @@ use dfs_proto::{convert, v1};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
+const HELD: handover::Kind = handover::Kind::Locks;
+const LOST: handover::Kind = handover::Kind::LostLocks;
+
 /// A held lock on a half-open range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct HeldRange {
@@ -29,12 +32,18 @@ pub struct HeldLocks {
     pub(crate) unsent: parking_lot::Mutex<Vec<v1::UnlockReq>>,
     /// Held while those are sent again.
     pub(crate) resending: tokio::sync::Mutex<()>,
+    /// Notified when an owner has unlocked a range.
+    pub(crate) released: tokio::sync::Notify,
     table: Table,
 }
 
+type ByOwner = BTreeMap<(Ino, u64), Vec<HeldRange>>;
+
 #[derive(Debug, Default)]
 struct Locks {
-    held: BTreeMap<(Ino, u64), Vec<HeldRange>>,
+    held: ByOwner,
+    /// Locks that were lost, and that their owners have not released yet.
+    lost: ByOwner,
     /// Owners that may hold further locks, because a request was interrupted while the server was
     /// unreachable, or would convert a flock.
     doubtful: BTreeSet<(Ino, u64, Kind)>,
@@ -51,23 +60,23 @@ pub(crate) fn range_of(lock: &RecordLock) -> Range {
 impl HeldLocks {
     /// The locks that `table` lists.
     pub(crate) fn new(table: Table) -> HeldLocks {
-        let locks = HeldLocks::default();
-        let all = table.all::<v1::ReclaimReq>(handover::Kind::Locks);
-        for lock in all.into_iter().flat_map(|(_, entry)| entry.locks) {
-            let v1::ReclaimLock { ino, owner, pid, exclusive, start, end, one_client, .. } = lock;
-            let kind = convert::lock_kind_from(lock.kind());
-            locks.add(
-                Ino(ino),
-                &RecordLock { owner, kind, pid, exclusive, start, end },
-                one_client,
-            );
-        }
-        HeldLocks { table, ..locks }
+        let load = |list| {
+            let (locks, all) = (HeldLocks::default(), table.all::<v1::ReclaimReq>(list));
+            for lock in all.into_iter().flat_map(|(_, entry)| entry.locks) {
+                let v1::ReclaimLock { ino, owner, pid, exclusive, start, end, .. } = lock;
+                let kind = convert::lock_kind_from(lock.kind());
+                let record = RecordLock { owner, kind, pid, exclusive, start, end };
+                locks.add(Ino(ino), &record, lock.one_client);
+            }
+            std::mem::take(&mut locks.all().held)
+        };
+        let locks = Mutex::new(Locks { held: load(HELD), lost: load(LOST), ..Locks::default() });
+        HeldLocks { locks, table, ..HeldLocks::default() }
     }
 
-    /// Updates the entry of an owner's locks in the table.
-    fn save(&self, (ino, owner): (Ino, u64), held: &[HeldRange]) {
-        let key = Key(handover::Kind::Locks, ino.0, owner);
+    /// Updates the entry of an owner's locks in a list of the table.
+    fn save(&self, list: handover::Kind, (ino, owner): (Ino, u64), held: &[HeldRange]) {
+        let key = Key(list, ino.0, owner);
         let locks = || held.iter().map(|held| held.claim(ino, owner)).collect();
         match held.is_empty() {
             true => self.table.remove(key),
@@ -89,7 +98,8 @@ impl HeldLocks {
         let held = all.held.entry((ino, lock.owner)).or_default();
         cut(held, range, lock.kind);
         held.push(HeldRange { range, kind: lock.kind, exclusive, one_client, pid });
-        self.save((ino, lock.owner), held);
+        self.save(HELD, (ino, lock.owner), held);
+        self.release(LOST, &mut all.lost, ino, lock);
     }
 
     /// Records that the owner unlocked a range.
@@ -99,13 +109,43 @@ impl HeldLocks {
             let owner = (ino, lock.owner);
             all.doubtful.retain(|(of, by, kind)| (*of, *by) != owner || !kind.meets(lock.kind));
         }
-        if let Some(held) = all.held.get_mut(&(ino, lock.owner)) {
-            cut(held, range_of(lock), lock.kind);
-            self.save((ino, lock.owner), held);
-            if held.is_empty() {
-                all.held.remove(&(ino, lock.owner));
-            }
+        self.release(HELD, &mut all.held, ino, lock);
+        self.release(LOST, &mut all.lost, ino, lock);
+        self.released.notify_waiters();
+    }
+
+    fn release(&self, list: handover::Kind, all: &mut ByOwner, ino: Ino, lock: &RecordLock) {
+        let Some(ranges) = all.get_mut(&(ino, lock.owner)) else { return };
+        cut(ranges, range_of(lock), lock.kind);
+        self.save(list, (ino, lock.owner), ranges);
+        if ranges.is_empty() {
+            all.remove(&(ino, lock.owner));
         }
+    }
+
+    /// Whether no program relies on a lock, held or lost.
+    pub(crate) fn is_empty(&self) -> bool {
+        let all = self.all();
+        all.held.is_empty() && all.lost.is_empty()
+    }
+
+    /// Whether a program relies on an exclusive lock on the inode, held or lost.
+    pub(crate) fn has_exclusive(&self, ino: Ino) -> bool {
+        let (all, owners) = (self.all(), (ino, 0)..=(ino, u64::MAX));
+        let mut locks = all.held.range(owners.clone()).chain(all.lost.range(owners));
+        locks.any(|(_, ranges)| ranges.iter().any(|it| it.exclusive))
+    }
+
+    /// The inodes on which a program relies on a lost exclusive lock.
+    pub(crate) fn lost_exclusive(&self) -> Vec<Ino> {
+        let all = self.all();
+        let lost = all.lost.iter().filter(|(_, ranges)| ranges.iter().any(|it| it.exclusive));
+        lost.map(|((ino, _), _)| *ino).collect()
+    }
+
+    /// Whether the owner has lost a lock on the inode, and has not released it.
+    pub(crate) fn has_lost(&self, ino: Ino, lock: &RecordLock) -> bool {
+        self.all().lost.contains_key(&(ino, lock.owner))
     }
 
     /// Whether the owner holds an exclusive lock on a byte of the range.
@@ -155,20 +195,22 @@ impl HeldLocks {
     /// All locks of an inode were lost.
     pub fn forget(&self, ino: Ino) {
         self.table.record_loss(Some(ino), Loss::Everything);
-        let mut all = self.all();
-        for (key, _) in all.held.extract_if((ino, 0)..=(ino, u64::MAX), |_, _| true) {
-            self.save(key, &[]);
+        let Locks { held, lost, doubtful } = &mut *self.all();
+        for (key, ranges) in held.extract_if((ino, 0)..=(ino, u64::MAX), |_, _| true) {
+            let lost = lost.entry(key).or_default();
+            lost.extend(ranges);
+            self.save(LOST, key, lost);
+            self.save(HELD, key, &[]);
         }
-        all.doubtful.retain(|(of, ..)| *of != ino);
+        doubtful.retain(|(of, ..)| *of != ino);
     }
 
     /// All locks were lost. Returns the inodes concerned.
     pub fn forget_all(&self) -> Vec<Ino> {
-        let all = std::mem::take(&mut *self.all());
-        let mut inos: Vec<Ino> = all.held.keys().map(|(ino, _)| *ino).collect();
+        let mut inos: Vec<Ino> = self.all().held.keys().map(|(ino, _)| *ino).collect();
         inos.dedup();
-        inos.iter().for_each(|ino| self.table.record_loss(Some(*ino), Loss::Everything));
-        all.held.into_keys().for_each(|key| self.save(key, &[]));
+        inos.iter().for_each(|ino| self.forget(*ino));
+        self.all().doubtful.clear();
         inos
     }
 }

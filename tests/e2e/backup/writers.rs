@@ -189,6 +189,26 @@ fn regression_append_does_not_follow_buffered_ones_that_a_restore_has_refused() 
     });
 }
 
+#[test]
+fn regression_waiting_truncation_does_not_reach_a_file_that_was_rolled_back() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let a = w.mount_builder(&server, "a").option("mode=strict").start();
+        sh(w, &server, "printf old > a/f; sync a/f");
+        server.kill();
+        sh(w, &server, "cp -a data copy");
+        server.start();
+        let file = File::options().write(true).open(a.at("f")).unwrap();
+        save(&file, 3).unwrap();
+        server.kill();
+        let call = std::thread::spawn(move || file.set_len(4));
+        sh(w, &server, "eventually sh -c 'dfs why mnt-a | grep waits'; rm -r data; mv copy data");
+        server.start();
+        assert_eio(call.join().unwrap());
+        sh(w, &server, "test $(dfs cat /f | wc -c) = 3");
+    });
+}
+
 fn stores_after_a_rollback(option: &'static str, flags: i32) {
     world::run(LIMIT, move |w| {
         let server = w.server();

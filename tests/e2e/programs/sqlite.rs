@@ -266,10 +266,8 @@ fn sqlite_keeps_every_row_across_restarts_of_the_daemon() {
     });
 }
 
-#[test]
-fn regression_sqlite_does_not_write_its_log_after_it_has_lost_its_locks() {
-    // Runs statements, and commits when the file `MOUNT.go` exists.
-    const CONNECT: &str = r#"connect() {
+/// Runs statements. When the file `MOUNT.go` exists, it runs one more, if any, and commits.
+const CONNECT: &str = r#"connect() {
         ( timeout 200 python3 -c "
 import os, sqlite3, time
 db = sqlite3.connect('$1/db', timeout=100, isolation_level=None)
@@ -277,10 +275,35 @@ db.executescript('''$2''')
 open('$1.ready', 'w')
 while not os.path.exists('$1.go'):
     time.sleep(0.1)
+db.execute('${3-}')
 db.commit()
 db.close()" && touch $1.ok; touch $1.done ) >$1.log 2>&1 &
         eventually test -e $1.ready
     };"#;
+
+#[test]
+fn regression_sqlite_leaves_no_journal_after_it_has_lost_its_locks() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").option("restart");
+        let (a, _b) = (builder.source(relay.address().to_string()).start(), w.mount(&server, "b"));
+        let sh = |script| crate::history::sh(w, &server, &format!("{CONNECT} {script}"));
+        sh("connect a 'create table t(n); insert into t values(1); begin exclusive' \
+            'insert into t values(2)'");
+        relay.cut();
+        sh("touch b.go; connect b 'insert into t values(3)'; touch b/new");
+        relay.silence();
+        sh("eventually ls a/new");
+        Keeper::of(&a).kill();
+        sh("touch a.go; eventually test -e a.done; test ! -e a.ok
+            sqlite3 -init /dev/null a/db 'insert into t values(4)'
+            test $(sqlite3 -init /dev/null b/db 'select group_concat(n) from t') = 1,3,4");
+    });
+}
+
+#[test]
+fn regression_sqlite_does_not_write_its_log_after_it_has_lost_its_locks() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().short_session().start();
         let relay = Relay::to(server.address());

@@ -1,7 +1,8 @@
 //! Applies the replies that several operations share to the metadata cache.
 
-use crate::client::Client;
+use crate::client::{Client, change};
 use crate::metadata::{Edit, Key, Listing, NameChange, RequestStamp, Target, Xattrs};
+use crate::pending::queue::Guard;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
@@ -112,13 +113,17 @@ impl Client {
         self: &Arc<Self>,
         creds: &Credentials,
         request: v1::SetAttrReq,
+        guard: Option<Guard>,
     ) -> Result<Attr> {
-        let (stamp, touched) = (self.metadata.stamp(), vec![Key::Attr(Ino(request.ino))]);
+        let (stamp, ino) = (self.metadata.stamp(), Ino(request.ino));
         let apply = move |client: &Client, reply: &v1::AttrRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
             client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        convert::need_attr(self.change(creds, touched, request, apply).await?.attr)
+        let place = self.pending.queue.push_waiting_update(creds.uid, Some(ino)).guarded(guard);
+        convert::need_attr(
+            change::run(self, creds, vec![Key::Attr(ino)], request, place, apply).await?.attr,
+        )
     }
 }

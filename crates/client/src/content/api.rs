@@ -52,7 +52,7 @@ impl Content {
 
     /// Fails with `Io` if record locks of the file were lost since it was opened.
     pub fn may_lock(&self, fh: u64) -> Result<()> {
-        self.services.files.handles.get(fh)?.usable(false)
+        self.services.files.handles.get(fh)?.check()
     }
 
     /// The last reference to a handle is gone. Mapped pages written after the last close are

@@ -1,14 +1,12 @@
 //! The content layer's handlers for events from the metadata layer and the session.
 
-use super::Content;
+use super::{Content, lost_locks};
 use crate::client::{BoxFuture, ContentHooks, ReclaimState};
 use crate::direct_send;
-use crate::handover::Loss;
 use crate::transport::Sent;
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event, InodeState};
 use dfs_core::limits::LEASE_HOLD_MIN_APPEND;
-use dfs_core::name::Name;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Fence, GrantId, Ino, Result};
@@ -112,7 +110,9 @@ impl ContentHooks for Content {
     fn lost(&self, lost: v1::Lost) {
         match lost.what {
             Some(v1::lost::What::Fence(fence)) => self.grant_lost(Ino(lost.ino), Fence(fence)),
-            Some(v1::lost::What::Locks(true)) => self.locks_lost(Ino(lost.ino)),
+            Some(v1::lost::What::Locks(true)) => {
+                lost_locks::fail_handles(&self.services, Ino(lost.ino))
+            }
             Some(v1::lost::What::Locks(false)) | None => {}
         }
     }
@@ -194,32 +194,7 @@ impl ContentHooks for Content {
     }
 }
 
-/// Whether these are the places of two different files of one SQLite database.
-fn is_same_database((dir, name): &(Ino, Name), other: &(Ino, Name)) -> bool {
-    *dir == other.0 && *name != other.1 && database_name(name) == database_name(&other.1)
-}
-
-fn database_name(file: &Name) -> &[u8] {
-    let strip = |suffix: &str| file.as_bytes().strip_suffix(suffix.as_bytes());
-    ["-wal", "-shm", "-journal"].into_iter().find_map(strip).unwrap_or(file.as_bytes())
-}
-
 impl Content {
-    /// Fails the open handles of a file. SQLite writes its logs under the locks of other files, so
-    /// the files of a database fail together.
-    fn locks_lost(&self, ino: Ino) {
-        let (client, files) = (&self.services.client, &self.services.files);
-        let place = files.find(ino).and_then(|file| file.lock().place.clone());
-        let is_related = |other: &_| place.as_ref().is_some_and(|it| is_same_database(it, other));
-        for file in files.all() {
-            if file.ino == ino || file.lock().place.as_ref().is_some_and(is_related) {
-                client.table().record_loss(Some(file.ino), Loss::Everything);
-                file.lock().lock_losses += 1;
-                client.session.rollbacks.locks_lost(file.ino);
-            }
-        }
-    }
-
     /// A grant is gone.
     fn grant_lost(&self, ino: Ino, fence: Fence) {
         if let Some(file) = self.services.files.find(ino) {

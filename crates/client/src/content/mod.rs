@@ -48,6 +48,7 @@ mod file;
 mod hooks;
 mod kernel;
 mod lease;
+pub(crate) mod lost_locks;
 mod open;
 mod orphans;
 mod read;
@@ -74,6 +75,7 @@ use dfs_core::grant::STILL_OPEN;
 use dfs_core::inode_state::Effect;
 use dispatcher::EffectHandler;
 use file::File;
+pub(crate) use file::handle::{Handle, WritePosition};
 use open::Opener;
 use orphans::OrphanReaper;
 use read::Reader;
@@ -85,7 +87,6 @@ use services::Services;
 use space::CacheSpace;
 use std::sync::{Arc, Weak};
 use tokens::Tokens;
-pub(crate) use write::WritePosition;
 use write::Writer;
 
 /// The content layer of one client.

@@ -123,7 +123,7 @@ impl Inherited {
         let creds = self.content.sender.commit_credentials(ino).await?;
         let set = Some(convert::set_attr_to(&set));
         let request = v1::SetAttrReq { ino: ino.0, set, ..Default::default() };
-        self.content.services.client.set_attr(&creds, request).await.map(drop)
+        self.content.services.client.set_attr(&creds, request, None).await.map(drop)
     }
 
     /// Starts to commit the unsaved work, and brings the open files to their current versions.

@@ -76,6 +76,8 @@ pub enum Kind {
     HighestInode = 26,
     /// By handle: the content version that its writes build on.
     Base = 29,
+    /// By inode and owner: record locks that were lost and not released.
+    LostLocks = 30,
 }
 
 /// Identifies an entry. Unused numbers are 0.

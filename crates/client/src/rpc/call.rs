@@ -94,7 +94,10 @@ impl Rpc {
                 *op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
             let mut caller = self.caller(identity, op.as_ref(), creds);
-            place.inspect(|place| place.state_precondition(&mut caller));
+            place.map_or(Ok(()), |it| {
+                it.state_precondition(&mut caller, self.session.last_lapse())
+            })?;
+            let is_guarded = caller.guarded;
             request.set_caller(caller);
             self.stamp(&mut request);
             self.metrics.sent_bytes.add(check_size(&request)? as u64);
@@ -118,11 +121,7 @@ impl Rpc {
             };
             let answer = match answer {
                 Err(interrupted) if make_nonblocking(&mut request) => {
-                    // The grant may have raced with the interrupt. Repeating the same operation
-                    // without waiting finds out.
-                    let answer = timeout(INTERRUPTIBLE_AFTER, request.send(&self.channels)).await;
-                    let answer = answer.ok().and_then(|answer| answer.ok()?.into_result().ok());
-                    return answer.ok_or(interrupted);
+                    return self.repeat_briefly(request).await.ok_or(interrupted);
                 }
                 other => other?,
             };
@@ -133,6 +132,9 @@ impl Rpc {
                         self.set_answering(true);
                         return Ok(reply);
                     }
+                    Err(refusal) if is_guarded && refusal.code == Code::Fenced => {
+                        attempts.again(identity.sid, Code::Retry(Duration::ZERO).into()).await?
+                    }
                     Err(refusal) => attempts.again(identity.sid, refusal).await?,
                 },
                 Err(failure) => {
@@ -141,6 +143,12 @@ impl Rpc {
                 }
             }
         }
+    }
+
+    /// A grant may have raced with an interrupt. Repeating the operation without waiting finds out.
+    async fn repeat_briefly<Q: Call>(&self, request: Q) -> Option<Q::Reply> {
+        let answer = timeout(INTERRUPTIBLE_AFTER, request.send(&self.channels)).await;
+        answer.ok()?.ok()?.into_result().ok()
     }
 
     /// Renews the time in a commit that has one, so that an outage does not look like a clock step.

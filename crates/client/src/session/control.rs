@@ -269,7 +269,12 @@ impl<'a> Stream<'a> {
     }
 
     /// Handles what happened to the session while there was no stream.
-    async fn settle(&mut self, attached: v1::Attached) -> Result<()> {
+    async fn settle(&mut self, mut attached: v1::Attached) -> Result<()> {
+        let last_lapse = self.session.last_lapse();
+        if last_lapse != 0 && last_lapse == attached.last_lapse {
+            // The server repeats all losses of the session. These would hit newer locks.
+            attached.lost.retain(|lost| !matches!(lost.what, Some(v1::lost::What::Locks(_))));
+        }
         let (restarted, restated) = {
             let mut state = self.session.state();
             let last = state.attached.starts.first();
@@ -281,7 +286,7 @@ impl<'a> Stream<'a> {
             let other = attached.leader_epoch != state.leader_epoch;
             let restated = attached.leader_epoch == state.reclaimed_epoch;
             state.relaxed = attached.relaxed;
-            state.attached = v1::Attached { lost: Vec::new(), ..attached.clone() };
+            state.attached = v1::Attached { lost: Vec::new(), last_lapse, ..attached.clone() };
             state.objects_at = match (attached.has_stores, attached.has_guarded_stores) {
                 (_, true) => ObjectsAt::GuardedStores,
                 (true, _) => ObjectsAt::Stores,
@@ -294,7 +299,11 @@ impl<'a> Stream<'a> {
         {
             let mut request = events.restarted();
             if attached.reclaim {
-                request.caller = Some(caller(self.session));
+                request.caller = Some(v1::Caller {
+                    guarded: last_lapse != 0,
+                    last_lapse,
+                    ..caller(self.session)
+                });
                 request.leader_epoch = attached.leader_epoch;
                 self.reclaim(request).await?;
             } else if !restated && !planted(Fault::LateRestartUnnoticed) {
@@ -305,6 +314,8 @@ impl<'a> Stream<'a> {
         // Only now, so that the next stream repeats an interrupted reclaim.
         self.session.state().leader_epoch = attached.leader_epoch;
         report(self.session, attached.lost);
+        // A request that states this lapse must have been checked against its losses.
+        self.session.state().attached.last_lapse = attached.last_lapse;
         self.session.save();
         self.session.events().inspect(|events| events.attached());
         Ok(())

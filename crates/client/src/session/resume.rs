@@ -60,6 +60,7 @@ impl Session {
         let session =
             Session::of(config, entry.mount(), &granted, Arc::new(SystemClock), Arc::default());
         session.state().attached.root_squash = entry.root_squash;
+        session.state().attached.last_lapse = entry.last_lapse;
         entry.known.iter().for_each(|known| session.known.inherit(known, &entry.reused));
         session
     }
@@ -97,6 +98,7 @@ impl Session {
             return Ok(false);
         }
         (state.leader_epoch, state.reclaimed_epoch) = (entry.leader_epoch, entry.reclaimed_epoch);
+        state.attached.last_lapse = entry.last_lapse;
         state.attached.starts = entry.known.iter().flat_map(|it| it.starts.clone()).collect();
         // A server in its grace period names no term.
         state.term = state.term.max(Duration::from_millis(entry.term_ms));
@@ -121,6 +123,7 @@ impl Session {
                 limits: Some(state.limits),
                 known: self.known.summary(),
                 reused: self.known.reused(),
+                last_lapse: state.attached.last_lapse,
             }
         });
     }
@@ -153,6 +156,8 @@ pub(crate) struct SessionEntry {
     known: Option<v1::KnownInodes>,
     #[prost(message, repeated, tag = "12")]
     reused: Vec<v1::Range>,
+    #[prost(uint64, tag = "13")]
+    last_lapse: u64,
 }
 
 impl SessionEntry {

@@ -2,6 +2,7 @@
 
 use super::{Entry, Vfs};
 use crate::metadata::{AttrChange, Xattrs};
+use crate::pending::queue::Guard;
 use dfs_core::access::{self, Acl, Credentials};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::range::Range;
@@ -89,7 +90,7 @@ impl Vfs {
         if self.change_early(creds, ino, &set).await? {
             return Ok(self.client.entry(self.client.attr(ino).await?));
         }
-        let attr = self.set_at_server(creds, ino, fh, &set).await?;
+        let attr = self.set_at_server(creds, ino, fh, &set, None).await?;
         if set.uid.or(set.gid).is_some() && self.client.metadata.has_owner_quotas.load(SeqCst) {
             self.content.services.files.forget_quotas(Some(ino));
         }
@@ -177,6 +178,7 @@ impl Vfs {
         ino: Ino,
         fh: Option<u64>,
         set: &SetAttr,
+        guard: Option<Guard>,
     ) -> Result<Attr> {
         let request = v1::SetAttrReq {
             ino: ino.0,
@@ -184,7 +186,7 @@ impl Vfs {
             opened: fh.is_some() && set.size.is_some(),
             ..Default::default()
         };
-        self.client.set_attr(creds, request).await
+        self.client.set_attr(creds, request, guard).await
     }
 
     /// Checks a permission (access(2)). `mask`: R_OK 4, W_OK 2, X_OK 1. Errors: `AccessDenied`;

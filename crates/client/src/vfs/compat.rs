@@ -2,7 +2,7 @@
 //! each read and write itself.
 
 use super::Vfs;
-use crate::client::Client;
+use crate::client::{Client, change};
 use crate::content::tokens::Write;
 use crate::metadata::Key;
 use dfs_core::access::Credentials;
@@ -40,7 +40,6 @@ impl Vfs {
 
     /// Returns false if `no_holes` has prevented the write.
     pub(super) async fn write_at_server(&self, ino: Ino, write: Write<'_>) -> Result<bool> {
-        (write.check)()?;
         if write.no_holes && write.at > Some(self.client.attr(ino).await?.size) {
             return Ok(false);
         }
@@ -57,7 +56,9 @@ impl Vfs {
                 client.wrote_in_strict_mode(ino, false);
                 Ok(())
             };
-            self.client.change(write.creds, vec![Key::Attr(ino)], request, apply).await?;
+            let place = self.client.pending.queue.push_waiting_update(write.creds.uid, Some(ino));
+            let (touched, place) = (vec![Key::Attr(ino)], place.guarded(Some(write.guard.clone())));
+            change::run(&self.client, write.creds, touched, request, place, apply).await?;
         }
         if write.durable {
             self.client.flush().await?;

@@ -150,7 +150,8 @@ impl Vfs {
 
     /// Unlocks even if the commit fails, since a lock that cannot be released would block everyone.
     async fn unlock(&self, creds: &Credentials, ino: Ino, lock: &RecordLock) -> Result<()> {
-        if !self.client.locks.any(ino, lock) {
+        // The server may have kept a lock that was reported as lost.
+        if !self.client.locks.any(ino, lock) && !self.client.locks.has_lost(ino, lock) {
             return Ok(());
         }
         let saved = self.release_fence(ino).await;

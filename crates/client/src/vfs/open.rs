@@ -3,6 +3,7 @@
 use super::{Entry, OpenFlags, Opened, Vfs};
 use crate::client::Client;
 use crate::content::held;
+use crate::content::lost_locks::{self, Subject};
 use crate::metadata::Key;
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode};
@@ -26,6 +27,7 @@ impl Vfs {
     ) -> Result<(Entry, Opened)> {
         self.writable()?;
         let name = Name::new(name)?;
+        lost_locks::check(&self.content.services, &[Subject::Opened((dir, name.clone()))])?;
         let has_fetched = self.may_defer(dir, flags) && self.client.fetch_acls(dir).await?;
         if has_fetched && let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags)
         {
@@ -59,6 +61,7 @@ impl Vfs {
                 self.open(creds, attr.ino, flags).await?
             }
         };
+        let opened = self.admit_writer(opened, flags, || Some((dir, name.clone())))?;
         let entry = self.entry(dir, &name, attr);
         Ok((if reply.created { entry } else { entry.uncached() }, opened))
     }
@@ -96,6 +99,9 @@ impl Vfs {
         }
         let name = Name::new(name).ok()?;
         self.client.session.lease_left()?;
+        if lost_locks::may_rely_on_lock(&self.content.services, dir, &name) {
+            return None;
+        }
         let mode = NewMode { mode: mode.mode & MODE_MASK, ..mode };
         let made = self.content.opener.create_deferred(creds, dir, &name, mode, flags)?;
         Some(made.map(|(attr, opened)| (self.entry(dir, &name, attr), opened)))
@@ -114,9 +120,24 @@ impl Vfs {
     /// lease: `WouldBlock`, `Busy` after the configured wait, `Interrupted`.
     pub async fn open(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
         self.check_for_squashed(creds, ino, required_access(flags)).await?;
-        match flags.strict || self.is_strict(ino).await? {
-            true => self.open_strict(creds, ino, flags).await,
-            false => self.content.open(creds, ino, flags).await,
+        let opened = match flags.strict || self.is_strict(ino).await? {
+            true => self.open_strict(creds, ino, flags).await?,
+            false => self.content.open(creds, ino, flags).await?,
+        };
+        self.admit_writer(opened, flags, || self.client.metadata.last_place(ino))
+    }
+
+    /// Closes a new handle if it would write under a lost lock. It notices later losses itself.
+    fn admit_writer(
+        &self,
+        opened: Opened,
+        flags: OpenFlags,
+        place: impl FnOnce() -> Option<(Ino, Name)>,
+    ) -> Result<Opened> {
+        let subject = flags.write.then(place).flatten().map(Subject::Opened);
+        match lost_locks::check(&self.content.services, subject.as_slice()) {
+            Ok(()) => Ok(opened),
+            Err(error) => self.release(opened.fh).and(Err(error)),
         }
     }
 

@@ -3,6 +3,7 @@
 
 use super::Vfs;
 use crate::client::{Client, change};
+use crate::content::lost_locks::{self, Subject};
 use crate::metadata::{Key, Parent, Target};
 use crate::pending::queue::{Place, lost_lock};
 use crate::transport::Call;
@@ -30,7 +31,10 @@ impl Vfs {
     pub async fn unlink(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
         self.writable()?;
         let name = Name::new(name)?;
-        let place = self.client.pending.queue.push_waiting_removal(creds.uid);
+        let services = &self.content.services;
+        let guard =
+            lost_locks::guard(services, || vec![Subject::Name((dir, name.clone()))]).await?;
+        let place = self.client.pending.queue.push_waiting_removal(creds.uid).guarded(guard);
         let origin = self.client.pending.queue.origin(creds.uid, None);
         let victim = self.victim(creds, dir, &name).await?;
         let open = self.open_of(victim);
@@ -129,7 +133,9 @@ impl Vfs {
         let mut dirs = vec![dir];
         dirs.extend(directory.then_some(victim));
         client.fetch_acls(dir).await?;
-        if waiting.check().is_err() {
+        if waiting.check().is_err()
+            || lost_locks::may_rely_on_lock(&self.content.services, dir, name)
+        {
             return Ok(false);
         }
         let may = |dir: &Parent, child: &Attr| {

@@ -2,6 +2,7 @@
 
 use super::{Found, RenameFlags, Vfs};
 use crate::client::{Client, change};
+use crate::content::lost_locks::{self, Subject};
 use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, LinkOrRename, NameChange, RequestStamp, Target};
 use crate::pending::queue::Place;
@@ -13,6 +14,13 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
+
+fn check_flags(flags: RenameFlags) -> Result<()> {
+    match flags.exchange && (flags.noreplace || flags.whiteout) {
+        true => Err(FsError::new(Code::Invalid, "exchanging names excludes the other flags")),
+        false => Ok(()),
+    }
+}
 
 impl Vfs {
     /// Moves a name (renameat2(2)). Errors: `NotFound`, `Exists` (no-replace), `NotEmpty`,
@@ -28,11 +36,12 @@ impl Vfs {
         flags: RenameFlags,
     ) -> Result<()> {
         self.writable()?;
-        if flags.exchange && (flags.noreplace || flags.whiteout) {
-            return Err(FsError::new(Code::Invalid, "exchanging names excludes the other flags"));
-        }
+        check_flags(flags)?;
         let (name, name2) = (Name::new(name)?, Name::new(name2)?);
-        let place = self.client.pending.queue.push_waiting_removal(creds.uid);
+        let names = || [(dir, name.clone()), (dir2, name2.clone())].map(Subject::Name).into();
+        let guard = lost_locks::guard(&self.content.services, names).await?;
+        let place =
+            self.client.pending.queue.push_waiting_removal(creds.uid).guarded(guard.clone());
         let victim = if flags.noreplace { None } else { self.victim(creds, dir2, &name2).await? };
         let open = if flags.exchange { Vec::new() } else { self.open_of(victim) };
         let request = v1::RenameReq {
@@ -69,10 +78,8 @@ impl Vfs {
         let args = RenameArgs { name, name2, flags, open };
         if let Some(next) = self.push_replacement(creds, dir == dir2, moved, victim) {
             place.check()?;
-            match self
-                .send_rename(creds, touched.clone(), request.clone(), next, args.clone())
-                .await
-            {
+            let (next, args) = (next.guarded(guard), args.clone());
+            match self.send_rename(creds, touched.clone(), request.clone(), next, args).await {
                 // The create of the file may have been postponed.
                 Err(error) if error.code == Code::NotFound => {}
                 done => return done,
@@ -117,6 +124,9 @@ impl Vfs {
         request: &v1::RenameReq,
     ) -> Result<bool> {
         let (dir, ino, new) = (naming.dir, naming.ino, naming.new.clone());
+        if self.client.locks.has_exclusive(ino) {
+            return Ok(false);
+        }
         let kind = if request.noreplace { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
         match self.name_early(creds, naming, kind, |at| early_request(request, ino, at)).await {
             Ok(true) => {

@@ -3,9 +3,11 @@
 //! The content layer's tokens execute them. For a server that grants none, see `compat.rs`.
 
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
-use crate::content::WritePosition;
+use crate::content::lost_locks::{self, Subject};
 use crate::content::tokens::{self, TokenFile, Write};
+use crate::content::{Handle as Anchor, WritePosition};
 use crate::metadata::Xattrs;
+use crate::pending::queue::Guard;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::history::view::is_old;
@@ -173,8 +175,13 @@ impl Vfs {
         let handle = Handle::new(ino, creds.clone(), flags, options, file);
         self.strict.open.write().insert(opened.fh, Arc::new(handle));
         self.client.table().set_strict(opened.fh, flags);
+        let truncate = async || {
+            // The handle notices only the locks that are lost from now on.
+            lost_locks::admit(&self.content.services, &[Subject::Inode(ino)]).await?;
+            self.truncate_strict(creds, ino, opened.fh, 0).await
+        };
         if flags.truncate
-            && let Err(error) = self.truncate_strict(creds, ino, opened.fh, 0).await
+            && let Err(error) = truncate().await
         {
             self.release(opened.fh)?;
             return Err(error);
@@ -231,19 +238,9 @@ impl Vfs {
         }))
     }
 
-    /// Fails permanently once the record locks of a handle, or the data that a write `at` this
-    /// position builds on, are lost.
-    fn check_writer(&self, fh: u64, at: WritePosition) -> Result<()> {
-        let handle = self.content.services.files.handles.get(fh)?;
-        handle.usable(false).and(at.check(handle.base.get()))
-    }
-
-    /// The same for a close or an fsync.
-    fn check_written(&self, fh: u64, flags: OpenFlags) -> Result<()> {
-        self.check_writer(
-            fh,
-            if flags.append { WritePosition::End } else { WritePosition::Offset(0) },
-        )
+    /// The handle of the content layer, which knows about lost locks and rollbacks.
+    fn anchor(&self, fh: u64) -> Result<Arc<Anchor>> {
+        self.content.services.files.handles.get(fh)
     }
 
     /// Writes, if the handle is in strict mode. Pages are not buffered, since no flush may follow.
@@ -256,6 +253,7 @@ impl Vfs {
         let handle = self.strict.get(fh)?;
         let Handle { creds, flags, options, .. } = &*handle;
         let (off, mapped) = (at.offset().unwrap_or(0), matches!(at, WritePosition::Pages(_)));
+        let (own, anchor) = (Arc::clone(&handle), self.anchor(fh).ok()?);
         let write = Write {
             creds,
             at: at.offset(),
@@ -263,10 +261,9 @@ impl Vfs {
             may_buffer: options.write_back && !mapped,
             durable: flags.sync,
             no_holes: options.no_holes,
-            check: &|| {
-                handle.check_losses()?;
-                self.check_writer(fh, at).and(self.check_written(fh, *flags))
-            },
+            guard: &Guard::new(move || {
+                own.check_losses().and(anchor.check_write(at)).and(anchor.check_as(own.flags))
+            }),
         };
         let written = async {
             if !flags.write && !mapped {
@@ -302,7 +299,7 @@ impl Vfs {
     pub(super) async fn flush_strict(&self, fh: u64) -> Result<()> {
         let Some(handle) = self.strict.get(fh).filter(|it| it.flags.write) else { return Ok(()) };
         self.content.tokens.flush(&handle.file).await?;
-        handle.check_losses_at_close().and(self.check_written(fh, handle.flags))
+        handle.check_losses_at_close().and(self.anchor(fh)?.check_as(handle.flags))
     }
 
     /// fsync(2), if the handle is in strict mode.
@@ -312,7 +309,7 @@ impl Vfs {
             self.content.tokens.flush(&handle.file).await?;
             handle.check_losses_at_sync()?;
             self.client.flush().await?;
-            self.check_written(fh, handle.flags)
+            self.anchor(fh)?.check_as(handle.flags)
         };
         Some(synced.await)
     }
@@ -331,13 +328,11 @@ impl Vfs {
         fh: u64,
         size: u64,
     ) -> Result<Attr> {
-        self.client.session.gate().await?;
-        self.check_writer(fh, WritePosition::Offset(size))?;
+        let anchor = self.anchor(fh)?;
+        let guard = Guard::new(move || anchor.check_write(WritePosition::Offset(size)));
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        let attr = self.set_at_server(creds, ino, Some(fh), &set).await?;
+        let attr = self.set_at_server(creds, ino, Some(fh), &set, Some(guard)).await?;
         self.client.session.rollbacks.saw(ino, attr.content_ver);
-        // The request may have waited for a restored server.
-        self.check_writer(fh, WritePosition::Offset(size))?;
         self.content.tokens.refused.replaced(ino, Range::new(size, u64::MAX));
         Ok(attr)
     }

@@ -179,7 +179,9 @@ impl Vfs {
         let is_clean = || {
             let Ok(handle) = self.content.services.files.handles.get(fh) else { return false };
             let staged = self.client.table().get::<()>(Kind::Staged.of(handle.file.ino.0));
-            handle.usable(true).is_ok() && !handle.file.lock().has_work() && staged.is_none()
+            handle.check_as(handle.flags).is_ok()
+                && !handle.file.lock().has_work()
+                && staged.is_none()
         };
         if !self.is_serving() && is_clean() {
             return Ok(Box::pin(self.serves_soon()).await);

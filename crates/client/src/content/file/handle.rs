@@ -22,6 +22,36 @@ const BEHIND: u64 = 8 * 1024 * 1024;
 /// Granularity of dropping those pages.
 const BEHIND_STEP: u64 = 4 * 1024 * 1024;
 
+/// The position of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WritePosition {
+    Offset(u64),
+    /// The current end of the file.
+    End,
+    /// An offset written back from the page cache, whose pages wait for this write.
+    Pages(u64),
+}
+
+impl WritePosition {
+    /// For checks, which do not depend on the offset.
+    pub(crate) const ANY_OFFSET: WritePosition = WritePosition::Offset(0);
+
+    pub(crate) fn offset(self) -> Option<u64> {
+        match self {
+            WritePosition::Offset(off) | WritePosition::Pages(off) => Some(off),
+            WritePosition::End => None,
+        }
+    }
+
+    pub(crate) fn behind(self, bytes: u64) -> WritePosition {
+        match self {
+            WritePosition::Offset(off) => WritePosition::Offset(off + bytes),
+            WritePosition::Pages(off) => WritePosition::Pages(off + bytes),
+            WritePosition::End => WritePosition::End,
+        }
+    }
+}
+
 /// One open file.
 #[derive(Debug)]
 pub(crate) struct Handle {
@@ -109,39 +139,53 @@ impl Handle {
         }
     }
 
-    /// Fails permanently with `Io` if the owner's record locks were lost (PROTOCOL 2.3 step 7), or
-    /// if this handle's writes were moved to the recovery area (9.4) or rolled back.
-    pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
-        // An append does not depend on what the program has read.
-        self.check(to_write, to_write && !self.flags.append)
-    }
-
-    /// The same for a change at an offset, which a handle that was opened to append can make too.
-    pub(crate) fn usable_at_offset(&self) -> Result<()> {
-        self.check(true, true)
-    }
-
-    fn check(&self, to_write: bool, is_positional: bool) -> Result<()> {
-        self.base.get().filter(|_| is_positional).map_or(Ok(()), |base| base.check())?;
-        let state = self.file.lock();
+    /// Fails permanently with `Io` if the file's record locks were lost (PROTOCOL 2.3 step 7).
+    pub(crate) fn check(&self) -> Result<()> {
         let ino = self.file.ino;
         if self.is_stale.load(Ordering::Relaxed) {
             let text = format!("a handle of inode {ino} did not survive the restart of the daemon");
             return Err(FsError::new(Code::Io, text));
         }
-        if state.lock_losses > self.born.1 {
+        if self.file.lock().lock_losses > self.born.1 {
             return Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost")));
         }
-        if to_write && state.last_loss > self.born.0 {
+        Ok(())
+    }
+
+    /// Also fails if a write here would follow data that was moved to the recovery area (9.4) or
+    /// rolled back (6.8).
+    pub(crate) fn check_write(&self, at: WritePosition) -> Result<()> {
+        self.check()?;
+        match (at, self.base.get()) {
+            (WritePosition::Offset(_), Some(base)) => base.check()?,
+            (WritePosition::Pages(_), Some(base)) => base.check().and(base.check_pages())?,
+            // An append does not depend on what the program has read.
+            _ => {}
+        }
+        if !self.flags.write {
+            // Strict mode writes without the whole-file cache.
+            return Ok(());
+        }
+        let (state, ino) = (self.file.lock(), self.file.ino);
+        if state.last_loss > self.born.0 {
             let text =
                 format!("unsaved bytes of inode {ino} were lost or are in the recovery area");
             return Err(FsError::new(Code::Io, text));
         }
-        if is_positional && state.lock_breaks > self.born.2 {
+        if at != WritePosition::End && state.lock_breaks > self.born.2 {
             let text = format!("the lock on inode {ino} expired and another client changed it");
             return Err(FsError::new(Code::Io, text));
         }
         Ok(())
+    }
+
+    /// Checks the access that a program has asked for at the open.
+    pub(crate) fn check_as(&self, flags: OpenFlags) -> Result<()> {
+        match (flags.write, flags.append) {
+            (false, _) => self.check(),
+            (true, true) => self.check_write(WritePosition::End),
+            (true, false) => self.check_write(WritePosition::ANY_OFFSET),
+        }
     }
 
     /// Returns a commit failure that this handle has not reported. As with fsync(2), each handle

@@ -31,7 +31,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex as Queue, Notify, RwLock};
 
 /// The reason recorded in the recovery area unless a more specific one is known.
-pub(crate) const CONFLICT: &str = "the write lease was lost, and the file was changed by others";
+pub(crate) const CONFLICT: &str =
+    "the write lease was lost, and the file was locked or changed by others";
 
 /// The local state of one inode. Lock order: `lease_queue`, `commit_queue`, `gate`, state. The
 /// state is never held across an await.

@@ -47,7 +47,7 @@ impl Opener {
     pub(crate) async fn resume(&self, fh: u64, entry: &HandleEntry) -> Result<()> {
         let handle = self.services.files.handles.get(fh)?;
         let Handle { file, flags, creds, origin, .. } = &*handle;
-        handle.usable(false)?;
+        handle.check()?;
         if flags.read && self.services.client.config.rwlock {
             let request = LeaseRequest { nonblock: true, ..lease_request(creds, *flags) };
             // A writer that has got the lease meanwhile could also have recalled it.

@@ -181,7 +181,7 @@ impl Opener {
             self.writer.drop_set_gid(file.ino, || creds.clone()).await?;
             return self
                 .writer
-                .reshape(file, &lease_request, kill_suid, |working| working.truncate(0))
+                .reshape(file, None, &lease_request, kill_suid, |working| working.truncate(0))
                 .await;
         }
         self.services.leases.lease(file, &lease_request).await
@@ -256,7 +256,7 @@ impl Opener {
             // An empty new file still needs its create.
             self.committer.send_create_for_close(&handle.file, &purpose).await?;
         }
-        handle.usable(handle.flags.write)?;
+        handle.check_as(handle.flags)?;
         handle.unreported()?;
         Ok(committed)
     }

@@ -64,7 +64,7 @@ impl Reader {
         if !handle.flags.read {
             return Err(FsError::new(Code::BadHandle, "not open for reading"));
         }
-        handle.usable(false)?;
+        handle.check()?;
         if handle.snapshot.is_none() {
             self.revalidator.catch_up(&handle.file).await?;
         }

@@ -11,7 +11,7 @@ impl Reader {
     /// Implements [`Content::lseek`](crate::content::Content::lseek).
     pub(crate) async fn lseek(&self, fh: u64, off: u64, seek: Seek) -> Result<u64> {
         let handle = self.services.files.handles.get(fh)?;
-        handle.usable(false)?;
+        handle.check()?;
         let view = handle.view();
         let size = view.working.size();
         let rest = Range::new(off, size);

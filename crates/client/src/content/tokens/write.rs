@@ -7,6 +7,7 @@ use super::read::CACHED_MAX;
 use super::refused::is_refusal;
 use crate::content::task::joined;
 use crate::interrupt;
+use crate::pending::queue::Guard;
 use crate::pending::queue::fences::within_request;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
@@ -35,7 +36,7 @@ pub(crate) struct Write<'a> {
     /// It must not begin past the end of the file.
     pub(crate) no_holes: bool,
     /// Fails if the handle can no longer write, which may be known only after a wait.
-    pub(crate) check: &'a (dyn Fn() -> Result<()> + Sync),
+    pub(crate) guard: &'a Guard,
 }
 
 impl Tokens {
@@ -54,7 +55,7 @@ impl Tokens {
         let mut attempts = 0;
         loop {
             let permit = self.permit(Access { file, creds, mode: Mode::Write, range }).await?;
-            (write.check)()?;
+            write.guard.check()?;
             let range = within_limit(at.unwrap_or(permit.size), len)?;
             if write.no_holes && range.start > permit.size {
                 return Ok(false);

@@ -7,6 +7,7 @@ use crate::content::commit::lacks_room;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::manifest::Manifest;
+use crate::content::lease::LeaseRequest;
 use crate::content::remote::{ContentRequest, system};
 use crate::interrupt;
 use crate::metadata::Key;
@@ -41,7 +42,7 @@ impl Writer {
         if !from.flags.read || to.flags.append {
             return Err(FsError::new(Code::BadHandle, "not open for this copy"));
         }
-        from.usable(false)?;
+        from.check()?;
         if !Arc::ptr_eq(&from.file, &to.file) {
             self.revalidator.current(&system(), from.file.ino, true, 0).await?;
         }
@@ -71,12 +72,13 @@ impl Writer {
             committed => committed?,
         };
         loop {
-            self.lease_for(&to).await?;
+            self.services.leases.lease(&to.file, &LeaseRequest::for_handle(&to)).await?;
             self.committer.commit(&to.file).await?;
             let _turn = interrupt::wait(to.file.commit_queue.lock()).await?;
             let _gate = to.file.gate.write().await;
             let held = to.file.lock().machine.writable();
             let (Some(held), false) = (held, to.file.lock().has_work()) else { continue };
+            to.check_write(WritePosition::Offset(dst_off))?;
             return self.clone_under(&from.file, &to, held, copy).await.map(|()| len);
         }
     }

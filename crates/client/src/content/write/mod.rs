@@ -11,7 +11,7 @@ use crate::cache::WorkingFile;
 use crate::content::commit::Committer;
 use crate::content::commit::upload::Uploader;
 use crate::content::file::File;
-use crate::content::file::handle::Handle;
+use crate::content::file::handle::{Handle, WritePosition};
 use crate::content::lease::LeaseRequest;
 use crate::content::read::Reader;
 use crate::content::read::revalidate::Revalidator;
@@ -22,7 +22,6 @@ use crate::handover::Outcome;
 use crate::interrupt;
 use crate::pending::queue::Place;
 use crate::pending::queue::fences::current_request;
-use crate::session::rollbacks::Base;
 use dfs_core::inode_state::Effect;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::open_mode::OpenKind;
@@ -40,42 +39,6 @@ const PART_MIN: usize = CHECKSUM_BLOCK as usize;
 
 /// A write method of the working file.
 type Write = fn(&WorkingFile, u64, &[u8]) -> Result<()>;
-
-/// The position of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WritePosition {
-    Offset(u64),
-    /// The current end of the file.
-    End,
-    /// An offset written back from the page cache, whose pages wait for this write.
-    Pages(u64),
-}
-
-impl WritePosition {
-    pub(crate) fn offset(self) -> Option<u64> {
-        match self {
-            WritePosition::Offset(off) | WritePosition::Pages(off) => Some(off),
-            WritePosition::End => None,
-        }
-    }
-
-    /// Fails if a write here would build on data that the server has lost.
-    pub(crate) fn check(self, base: Option<&Arc<Base>>) -> Result<()> {
-        match (self, base) {
-            (WritePosition::Offset(_), Some(base)) => base.check(),
-            (WritePosition::Pages(_), Some(base)) => base.check_pages(),
-            _ => Ok(()),
-        }
-    }
-
-    fn behind(self, bytes: u64) -> WritePosition {
-        match self {
-            WritePosition::Offset(off) => WritePosition::Offset(off + bytes),
-            WritePosition::Pages(off) => WritePosition::Pages(off + bytes),
-            WritePosition::End => WritePosition::End,
-        }
-    }
-}
 
 component! {
     /// Stages writes and size changes.
@@ -140,13 +103,6 @@ impl Writer {
         let synced = self.committer.sync(&handle.file).await;
         handle.reported();
         synced
-    }
-
-    /// Takes the lease for a handle. The reply may show that the handle can no longer write.
-    async fn lease_for(&self, handle: &Handle) -> Result<LeaseRequest> {
-        let lease_request = LeaseRequest::for_handle(handle);
-        self.services.leases.lease(&handle.file, &lease_request).await?;
-        handle.usable_at_offset().map(|()| lease_request)
     }
 
     /// Implements [`Content::write_now`](crate::content::Content::write_now).
@@ -257,13 +213,7 @@ impl Writer {
                 self.services.leases.update_append_flag(file, &lease_request).await?;
             }
             self.check_quota(file, at, data.len() as u64).await?;
-            let usable = if at == WritePosition::End {
-                handle.usable(true)
-            } else {
-                handle.usable_at_offset()
-            };
-            usable.and(place.as_deref().map_or(Ok(()), Place::check))?;
-            at.check(handle.base.get())?;
+            handle.check_write(at).and(place.as_deref().map_or(Ok(()), Place::check))?;
             let staged = match at {
                 WritePosition::End => {
                     let _gate = file.gate.write().await;

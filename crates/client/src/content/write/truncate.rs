@@ -3,7 +3,9 @@
 use super::Writer;
 use crate::cache::WorkingFile;
 use crate::content::file::File;
+use crate::content::file::handle::{Handle, WritePosition};
 use crate::content::lease::LeaseRequest;
+use crate::content::lost_locks::{self, Subject};
 use crate::content::remote::system;
 use crate::content::space::JOURNAL_ROOM;
 use crate::interrupt;
@@ -18,20 +20,29 @@ use std::sync::Arc;
 
 impl Writer {
     /// Changes the size or holes of a file under its lease. Waits for a running commit, which reads
-    /// the file while it uploads.
+    /// the file while it uploads. `handle` is `None` for a change by name.
     pub(crate) async fn reshape(
         &self,
         file: &Arc<File>,
+        handle: Option<&Handle>,
         lease_request: &LeaseRequest,
         kill_suid: bool,
         change: impl Fn(&WorkingFile) -> Result<()>,
     ) -> Result<()> {
+        let subject = [Subject::Inode(file.ino)];
+        if handle.is_none() {
+            lost_locks::admit(&self.services, &subject).await?;
+        }
         let mut squeezed = false;
         loop {
             self.services.leases.lease(file, lease_request).await?;
             let changed = {
                 let _turn = interrupt::wait(file.commit_queue.lock()).await?;
                 let _gate = file.gate.write().await;
+                match handle {
+                    Some(handle) => handle.check_write(WritePosition::ANY_OFFSET)?,
+                    None => lost_locks::check(&self.services, &subject)?,
+                }
                 if !self.begin_change(file, kill_suid) {
                     continue;
                 }
@@ -64,9 +75,9 @@ impl Writer {
         if let Some(fh) = fh {
             let handle = self.services.files.writable_handle(fh)?;
             self.drop_set_gid(ino, || creds.clone()).await?;
-            let lease_request = self.lease_for(&handle).await?;
-            self.reshape(&handle.file, &lease_request, kill_suid, |working| working.truncate(size))
-                .await?;
+            let lease_request = LeaseRequest::for_handle(&handle);
+            let change = |working: &WorkingFile| working.truncate(size);
+            self.reshape(&handle.file, Some(&handle), &lease_request, kill_suid, change).await?;
             return self.services.client.attr(ino).await;
         }
         // No lease is possible for an inode that is not a known file or cannot be cached.
@@ -84,7 +95,8 @@ impl Writer {
         self.drop_set_gid(ino, || creds.clone()).await?;
         let lease_request =
             LeaseRequest { creds, nonblock: false, append: false, opened: false, with_data: false };
-        self.reshape(&file, &lease_request, kill_suid, |working| working.truncate(size)).await?;
+        self.reshape(&file, None, &lease_request, kill_suid, |working| working.truncate(size))
+            .await?;
         self.committer.commit(&file).await?;
         self.services.client.attr(ino).await
     }
@@ -98,7 +110,8 @@ impl Writer {
     ) -> Result<Attr> {
         let set = v1::SetAttr { size: Some(size), drop_suid, ..Default::default() };
         let request = v1::SetAttrReq { ino: ino.0, set: Some(set), ..Default::default() };
-        let attr = self.services.client.set_attr(creds, request).await?;
+        let guard = lost_locks::guard(&self.services, || vec![Subject::Inode(ino)]).await?;
+        let attr = self.services.client.set_attr(creds, request, guard).await?;
         if let Some(file) = self.services.files.find(ino).filter(|file| file.lock().open > 0) {
             // Open handles advance immediately, since the caller may read through them.
             self.revalidator.current(&system(), file.ino, true, 0).await?;
@@ -132,7 +145,7 @@ impl Writer {
         let set = v1::SetAttr { drop_suid: true, ..Default::default() };
         let request =
             v1::SetAttrReq { ino: ino.0, set: Some(set), opened: true, ..Default::default() };
-        self.services.client.set_attr(&creds, request).await?;
+        self.services.client.set_attr(&creds, request, None).await?;
         self.services.client.kernel.forget_attr_now(ino);
         Ok(())
     }
@@ -173,7 +186,8 @@ impl Writer {
         };
         let kill_suid = !handle.creds.may(Privilege::SetId);
         self.drop_set_gid(handle.file.ino, || handle.creds.clone()).await?;
-        self.reshape(&handle.file, &self.lease_for(&handle).await?, kill_suid, change).await
+        let lease_request = LeaseRequest::for_handle(&handle);
+        self.reshape(&handle.file, Some(&handle), &lease_request, kill_suid, change).await
     }
 }
 

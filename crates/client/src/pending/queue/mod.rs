@@ -4,6 +4,9 @@
 //! Lock order: the queue, then the journal, the metadata cache or a file.
 
 pub(crate) mod fences;
+mod guard;
+
+pub(crate) use guard::Guard;
 
 use super::journal::{self, Journal, Slot};
 use crate::handover::{Outcome, Table};
@@ -62,6 +65,7 @@ struct Entry {
     request: u64,
     slot: Option<Slot>,
     cancelled: Option<FsError>,
+    guard: Option<Guard>,
 }
 
 impl Entry {
@@ -150,7 +154,7 @@ impl Queue {
         let cancelled = self.admit(change.uid, change.kind, sending.made_at).err();
         let is_journaled = stage != Stage::Waiting;
         let (number, request) = (self.advance(), fences::current_request());
-        let value = Entry { sending, is_journaled, request, slot: None, cancelled };
+        let value = Entry { sending, is_journaled, request, slot: None, cancelled, guard: None };
         entries.push(number, Record { change, stage, value });
         Arc::new(Place { queue: Arc::clone(self), number })
     }
@@ -210,10 +214,21 @@ impl Place {
         self.with(|own| own.value.sending.direct.clone())
     }
 
-    /// Adds the change's precondition to its request.
-    pub(crate) fn state_precondition(&self, caller: &mut Caller) {
-        (caller.expected_version, caller.last_lapse) =
-            self.with(|own| own.value.sending.precondition);
+    /// Sets the guard of a change that has no local effect.
+    pub(crate) fn guarded(self: Arc<Self>, guard: Option<Guard>) -> Arc<Place> {
+        self.with(|own| own.value.guard = guard);
+        self
+    }
+
+    /// Adds the change's precondition to an attempt. Errors: those of its guard.
+    pub(crate) fn state_precondition(&self, caller: &mut Caller, last_lapse: u64) -> Result<()> {
+        let guard = self.with(|own| {
+            (caller.expected_version, caller.last_lapse) = own.value.sending.precondition;
+            own.value.guard.clone()
+        });
+        let Some(guard) = guard else { return Ok(()) };
+        (caller.guarded, caller.last_lapse) = (true, last_lapse);
+        guard.check()
     }
 
     /// Acknowledges a local change if it was just sent directly.

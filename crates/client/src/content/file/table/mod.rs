@@ -266,7 +266,7 @@ impl FileTable {
         if !handle.flags.write {
             return Err(FsError::new(Code::BadHandle, "not open for writing"));
         }
-        handle.usable(true)?;
+        handle.check_as(handle.flags)?;
         Ok(handle)
     }
 

@@ -1,0 +1,153 @@
+//! Keeps a program that has lost a record lock from destroying the next holder's work (PROTOCOL
+//! 2.3).
+//!
+//! The open handles of the file fail. Changes by name have no handle, so they fail until the program
+//! has released its exclusive lock. SQLite writes its logs under the locks of other files, so the
+//! files of a database count as one.
+
+use super::services::Services;
+use crate::handover::Loss;
+use crate::metadata::Target;
+use crate::pending::queue::Guard;
+use crate::wait;
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest wait for the release of a lock, which the kernel reports after close(2) has returned.
+const CLOSING: Duration = Duration::from_secs(1);
+
+/// A directory and a name in it.
+type Place = (Ino, Name);
+
+/// What a call without a handle changes.
+pub(crate) enum Subject {
+    /// A file that it truncates.
+    Inode(Ino),
+    /// A name that it removes, moves or replaces.
+    Name(Place),
+    /// A name that it opens for writing. The locked file itself may be opened, to lock it again.
+    Opened(Place),
+}
+
+/// Fails the handles that were open when the locks of a file were lost.
+pub(super) fn fail_handles(services: &Services, ino: Ino) {
+    let (Services { client, files, .. }, place) = (services, place_of(services, ino));
+    let is_related = |other: &_| place.as_ref().is_some_and(|it| is_same_database(it, other));
+    for file in files.all() {
+        if file.ino == ino || file.lock().place.as_ref().is_some_and(is_related) {
+            client.table().record_loss(Some(file.ino), Loss::Everything);
+            file.lock().lock_losses += 1;
+            client.session.rollbacks.locks_lost(file.ino);
+        }
+    }
+}
+
+/// Fails with `Io` while a program relies on a lost exclusive lock that covers one of `subjects`.
+pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
+    for ino in services.client.locks.lost_exclusive() {
+        let locked = place_of(services, ino);
+        let is_covered = |subject: &Subject| match (subject, &locked) {
+            (Subject::Inode(other), _) if *other == ino => true,
+            (Subject::Inode(other), Some(it)) => {
+                place_of(services, *other).is_some_and(|place| is_same_database(&place, it))
+            }
+            (Subject::Name(place), Some(it)) => place == it || is_same_database(place, it),
+            (Subject::Opened(place), Some(it)) => is_same_database(place, it),
+            (_, None) => false,
+        };
+        if subjects.iter().any(is_covered) {
+            return Err(refusal(services, ino));
+        }
+    }
+    Ok(())
+}
+
+/// Like [`check`], at the start of a call that may follow the close of the locked file.
+pub(crate) async fn admit(services: &Services, subjects: &[Subject]) -> Result<()> {
+    let Err(error) = check(services, subjects) else { return Ok(()) };
+    let released = wait::until(&services.client.locks.released, || check(services, subjects).ok());
+    Box::pin(tokio::time::timeout(CLOSING, released)).await.or(Err(error))
+}
+
+/// Like [`admit`], and returns a guard that repeats the check unless the mount has no locks.
+pub(crate) async fn guard(
+    services: &Arc<Services>,
+    subjects: impl FnOnce() -> Vec<Subject>,
+) -> Result<Option<Guard>> {
+    if services.client.locks.is_empty() {
+        return Ok(None);
+    }
+    let (services, subjects) = (Arc::clone(services), subjects());
+    // A killed program releases its locks while its change is still being sent.
+    let locked = subjects.iter().flat_map(|subject| locked_files(&services, subject));
+    let losses = Vec::from_iter(
+        locked.filter_map(|ino| Some((services.files.find(ino)?, services.files.lock_losses(ino)))),
+    );
+    admit(&services, &subjects).await?;
+    Ok(Some(Guard::new(move || {
+        match losses.iter().find(|(file, before)| file.lock().lock_losses != *before) {
+            Some((file, _)) => Err(refusal(&services, file.ino)),
+            None => check(&services, &subjects),
+        }
+    })))
+}
+
+/// Whether a change of this name may rely on an exclusive lock. It must then wait for the server,
+/// because no guard can fail a call that has returned.
+pub(crate) fn may_rely_on_lock(services: &Services, dir: Ino, name: &Name) -> bool {
+    let locks = &services.client.locks;
+    let is_locked = |target| match target {
+        Some(Target::Present(ino)) => locks.has_exclusive(ino),
+        Some(Target::Absent) => false,
+        None => true,
+    };
+    !locks.is_empty() && cached_targets(services, dir, name).any(is_locked)
+}
+
+/// The files whose exclusive locks are known to cover a subject.
+fn locked_files(services: &Services, subject: &Subject) -> Vec<Ino> {
+    let present = |target| if let Target::Present(ino) = target { Some(ino) } else { None };
+    let mut files = match subject {
+        Subject::Inode(ino) => vec![*ino],
+        Subject::Name((dir, name)) | Subject::Opened((dir, name)) => {
+            cached_targets(services, *dir, name).flatten().filter_map(present).collect()
+        }
+    };
+    files.retain(|ino| services.client.locks.has_exclusive(*ino));
+    files
+}
+
+/// What a name and that of its database lead to, as far as they are cached.
+fn cached_targets(
+    services: &Services,
+    dir: Ino,
+    name: &Name,
+) -> impl Iterator<Item = Option<Target>> {
+    let names = [name.clone()].into_iter().chain(Name::new(database_name(name)));
+    names.map(move |name| services.client.metadata.name(dir, &name))
+}
+
+fn refusal(services: &Services, ino: Ino) -> FsError {
+    let path = services.client.metadata.named(ino);
+    FsError::new(
+        Code::Io,
+        format!("a program has lost its lock on {path}, and must close the file"),
+    )
+}
+
+fn place_of(services: &Services, ino: Ino) -> Option<Place> {
+    let at_open = || services.files.find(ino)?.lock().place.clone();
+    services.client.metadata.last_place(ino).or_else(at_open)
+}
+
+/// Whether these are the places of two different files of one SQLite database.
+fn is_same_database((dir, name): &Place, other: &Place) -> bool {
+    *dir == other.0 && *name != other.1 && database_name(name) == database_name(&other.1)
+}
+
+fn database_name(file: &Name) -> &[u8] {
+    let strip = |suffix: &str| file.as_bytes().strip_suffix(suffix.as_bytes());
+    ["-wal", "-shm", "-journal"].into_iter().find_map(strip).unwrap_or(file.as_bytes())
+}

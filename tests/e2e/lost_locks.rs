@@ -1,0 +1,158 @@
+//! Programs whose record locks another client takes while their mount is cut off.
+
+use crate::history::sh;
+use dfs_tests::relay::Relay;
+use dfs_tests::restarts::Keeper;
+use dfs_tests::{sys, wait, world};
+use nix::libc::{EIO, O_RDWR};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+use std::{io, thread};
+
+const LIMIT: Duration = Duration::from_secs(240);
+
+type Change = fn(&File, &Path) -> io::Result<()>;
+
+const CHANGES: [(&str, Change); 7] = [
+    ("write", |file, _| file.write_all_at(b"x", 0)),
+    ("ftruncate", |file, _| file.set_len(0)),
+    ("truncate", |_, path| Ok(nix::unistd::truncate(path, 0)?)),
+    ("open", |_, path| File::create(path)?.sync_all()),
+    ("unlink", |_, path| fs::remove_file(path)),
+    ("move", |_, path| fs::rename(path, path.with_file_name("moved"))),
+    ("replace", |_, path| fs::rename(path.with_file_name("other"), path)),
+];
+
+fn locked(path: &Path) -> File {
+    let file = sys::open(path, O_RDWR).unwrap();
+    file.lock().unwrap();
+    file
+}
+
+/// Each change begins during the outage. The next holder then writes, or only holds the lock.
+fn changes_under_lost_locks(option: &'static str) {
+    world::run(LIMIT, move |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").option(option);
+        let (a, b) = (builder.source(relay.address().to_string()).start(), w.mount(&server, "b"));
+        let cases = CHANGES.iter().flat_map(|change| [(*change, "old"), (*change, "new")]);
+        let cases = Vec::from_iter(cases.map(|((name, change), expected)| {
+            let path = format!("{name}-{expected}/f");
+            fs::create_dir(a.at(&path).parent().unwrap()).unwrap();
+            fs::write(a.at(&path).with_file_name("other"), "other").unwrap();
+            fs::write(a.at(&path), "").unwrap();
+            let file = locked(&a.at(&path));
+            file.write_all_at(b"old", 0).and_then(|()| file.sync_all()).unwrap();
+            (path, file, change, expected)
+        }));
+        relay.cut();
+        let calls = Vec::from_iter(cases.into_iter().map(|(name, file, change, expected)| {
+            let path = a.at(&name);
+            let call = move || (change(&file, &path).and_then(|()| file.sync_all()), file);
+            (name, thread::spawn(call), expected)
+        }));
+        let _holders = Vec::from_iter(calls.iter().map(|(name, _, expected)| {
+            let holder = File::open(b.at(name)).unwrap();
+            holder.lock().unwrap();
+            if *expected == "new" {
+                fs::write(b.at(name), expected).unwrap();
+            }
+            holder
+        }));
+        relay.silence();
+        for (name, call, expected) in calls {
+            let (result, file) = call.join().unwrap();
+            assert_eq!(result.map_err(|error| error.raw_os_error()), Err(Some(EIO)), "{name}");
+            // Once, since each of these waits for a close.
+            for (change, run) in CHANGES.iter().filter(|_| name == "replace-new/f") {
+                let again = run(&file, &a.at(&name)).map_err(|error| error.raw_os_error());
+                assert_eq!(again, Err(Some(EIO)), "{change} after the loss");
+            }
+            assert_eq!(fs::read_to_string(b.at(&name)).unwrap(), expected, "{name}");
+            drop(file);
+            fs::write(a.at(&name), "later").unwrap();
+            assert_eq!(fs::read_to_string(b.at(&name)).unwrap(), "later", "{name}");
+        }
+    });
+}
+
+#[test]
+fn regression_change_under_a_lost_lock_does_not_reach_the_next_holder() {
+    changes_under_lost_locks("hard");
+}
+
+#[test]
+fn regression_strict_change_under_a_lost_lock_does_not_reach_the_next_holder() {
+    changes_under_lost_locks("mode=strict");
+}
+
+#[test]
+fn regression_buffered_strict_write_under_a_lost_lock_does_not_reach_the_next_holder() {
+    changes_under_lost_locks("mode=strict,write_back=on");
+}
+
+#[test]
+fn delayed_changes_succeed_if_nobody_has_taken_their_locks() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").option("mode=strict");
+        let (a, b) = (builder.source(relay.address().to_string()).start(), w.mount(&server, "b"));
+        sh(w, &server, "printf old | tee a/kept a/lost");
+        let (kept, _lost) = (locked(&a.at("kept")), locked(&a.at("lost")));
+        relay.cut();
+        let call = thread::spawn(move || kept.set_len(1));
+        locked(&b.at("lost"));
+        relay.silence();
+        call.join().unwrap().unwrap();
+        assert_eq!(fs::read(b.at("kept")).unwrap(), b"o");
+        fs::remove_file(a.at("kept")).unwrap();
+    });
+}
+
+#[test]
+fn regression_change_of_a_killed_program_does_not_outlive_its_lock() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").source(relay.address().to_string());
+        let _mounts = (builder.start(), w.mount(&server, "b"));
+        let start = "
+            printf old > a/f; sync a/f
+            ( exec 9<a/f; flock 9; touch ready; eventually test -e go; exec unlink a/f ) >log 2>&1 &
+            echo $! > pid; eventually test -e ready";
+        sh(w, &server, start);
+        relay.cut();
+        sh(w, &server, "touch go; flock b/f sh -c 'printf new > b/f'; kill -9 $(cat pid)");
+        sh(w, &server, "eventually test ! -e /proc/$(cat pid)/cwd");
+        relay.silence();
+        sh(w, &server, "flock a/f sync a; test $(cat a/f b/f) = newnew");
+    });
+}
+
+#[test]
+fn regression_loss_of_a_lock_does_not_end_a_later_lock_on_its_file() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").option("restart");
+        let (a, b) = (builder.source(relay.address().to_string()).start(), w.mount(&server, "b"));
+        fs::write(a.at("f"), "").unwrap();
+        let lost = locked(&a.at("f"));
+        relay.cut();
+        locked(&b.at("f"));
+        relay.silence();
+        wait::until_true(LIMIT, "the loss is reported", || lost.sync_all().is_err());
+        drop(lost);
+        let file = locked(&a.at("f"));
+        let save = || file.write_all_at(b"x", 0).and_then(|()| file.sync_all()).unwrap();
+        Keeper::of(&a).kill();
+        save();
+        server.kill_and_restart();
+        save();
+        assert!(File::open(b.at("f")).unwrap().try_lock().is_err());
+    });
+}
