@@ -190,7 +190,7 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
     let work = async move {
         if let Some(ino) = earlier.done() {
             let creds = creds.without_path_check().await?;
-            return Box::pin(Resent(&vfs).open(&creds, ino, flags, false)).await;
+            return Box::pin(Resent(&vfs).open(&creds, ino, flags, Some((dir, &name)))).await;
         }
         let creds = creds.for_inodes(&[dir]).await?;
         for _ in 0..CREATE_TRIES {
@@ -216,7 +216,7 @@ pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let work = async move {
         match earlier.done() {
             Some(ino) => {
-                Resent(&vfs).open(&creds.without_path_check().await?, ino, flags, true).await
+                Resent(&vfs).open(&creds.without_path_check().await?, ino, flags, None).await
             }
             None => vfs.create_unnamed(&creds.for_inodes(&[dir]).await?, dir, mode, flags).await,
         }

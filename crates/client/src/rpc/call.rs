@@ -94,14 +94,12 @@ impl Rpc {
                 *op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
             let mut caller = self.caller(identity, op.as_ref(), creds);
-            place.map_or(Ok(()), |it| {
-                it.state_precondition(&mut caller, self.session.last_lapse())
-            })?;
+            let lapse = self.session.last_lapse();
+            place.map_or(Ok(()), |place| place.state_precondition(&mut caller, lapse))?;
             let is_guarded = caller.guarded;
             request.set_caller(caller);
             self.stamp(&mut request);
-            self.metrics.sent_bytes.add(check_size(&request)? as u64);
-            self.metrics.sent(Q::VERB);
+            self.count(&request)?;
             let begun = Instant::now();
             let is_recorded = place.is_none_or(|place| place.record(|| request.packed()));
             let ahead = match direct.take().filter(|_| is_recorded) {
@@ -143,6 +141,13 @@ impl Rpc {
                 }
             }
         }
+    }
+
+    /// Counts an attempt. Errors: those of [`check_size`].
+    fn count<Q: Call>(&self, request: &Q) -> Result<()> {
+        self.metrics.sent_bytes.add(check_size(request)? as u64);
+        self.metrics.sent(Q::VERB);
+        Ok(())
     }
 
     /// A grant may have raced with an interrupt. Repeating the operation without waiting finds out.

@@ -128,7 +128,7 @@ impl Vfs {
     }
 
     /// Closes a new handle if it would write under a lost lock. It notices later losses itself.
-    fn admit_writer(
+    pub(super) fn admit_writer(
         &self,
         opened: Opened,
         flags: OpenFlags,

@@ -16,6 +16,7 @@ use crate::session::{Events, Session, SessionEntry};
 use crate::{interrupt, metadata};
 use dfs_core::access::Credentials;
 use dfs_core::event::Link;
+use dfs_core::name::Name;
 use dfs_core::open_mode::OpenKind;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -226,21 +227,25 @@ impl Resent<'_> {
         self.0.getattr(ino, None).await.map(Entry::uncached).map_err(without_retry)
     }
 
-    /// Opens a file that was created as `ino`, with or without a name.
+    /// Opens a file that was created as `ino`, with or without a directory and a name.
     pub async fn open(
         &self,
         creds: &Credentials,
         ino: Ino,
         flags: OpenFlags,
-        is_unnamed: bool,
+        place: Option<(Ino, &[u8])>,
     ) -> Result<(Entry, Opened)> {
         let (vfs, entry) = (self.0, self.entry(ino).await?);
+        if let Some((dir, name)) = place {
+            vfs.client.metadata.inherit_place(dir, &Name::new(name)?, ino);
+        }
         let opened = match vfs.client.config.strict {
             true => vfs.open_strict(creds, ino, OpenFlags { truncate: false, ..flags }).await,
             false => vfs.content.opener.reopen_created(creds, ino, flags).await,
         };
         let opened = opened.map_err(without_retry)?;
-        vfs.content.services.files.set_linkable(ino, is_unnamed && !flags.exclusive);
+        let opened = vfs.admit_writer(opened, flags, || vfs.client.metadata.last_place(ino))?;
+        vfs.content.services.files.set_linkable(ino, place.is_none() && !flags.exclusive);
         Ok((entry, opened))
     }
 
