@@ -172,9 +172,10 @@ fn regression_rescued_data_is_not_committed_under_a_record_lock_of_another_clien
         assert_eq!(b.ask_code(LockReq { ino, ..Default::default() }).await, None);
         let commit = CommitReq { ino, grant, fence, base_ver, size: 1, ..Default::default() };
         assert_eq!(a.ask_code(commit.clone()).await, Some(Code::Fenced));
-        assert_eq!(a.ask_code(RescueReq { fence, ..rescue }).await, Some(Code::Fenced));
+        assert_eq!(a.ask_code(RescueReq { fence, ..rescue.clone() }).await, Some(Code::Fenced));
         assert_eq!(b.ask_code(CloseReq::default()).await, None);
-        assert_eq!(a.ask_code(commit).await, None);
+        assert_eq!(a.ask_code(commit).await, Some(Code::Fenced), "the lease has ended");
+        assert_eq!(a.ask_code(rescue).await, None);
     });
 }
 

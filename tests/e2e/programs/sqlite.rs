@@ -281,25 +281,57 @@ db.close()" && touch $1.ok; touch $1.done ) >$1.log 2>&1 &
         eventually test -e $1.ready
     };"#;
 
-#[test]
-fn regression_sqlite_leaves_no_journal_after_it_has_lost_its_locks() {
-    world::run(LIMIT, |w| {
+/// When the mount that is cut off continues its transaction.
+#[derive(Clone, Copy, PartialEq)]
+enum Continues {
+    AfterOutage,
+    DuringOutage,
+    DuringOutageBeforeCrash,
+}
+
+/// `begin` starts a transaction, which another mount interrupts with `other`.
+fn interrupted_transaction(begin: &'static str, other: &'static str, when: Continues) {
+    world::run(LIMIT, move |w| {
         let server = w.server_builder().short_session().start();
         let relay = Relay::to(server.address());
         let builder = w.mount_builder(&server, "a").option("restart");
         let (a, _b) = (builder.source(relay.address().to_string()).start(), w.mount(&server, "b"));
-        let sh = |script| crate::history::sh(w, &server, &format!("{CONNECT} {script}"));
-        sh("connect a 'create table t(n); insert into t values(1); begin exclusive' \
-            'insert into t values(2)'");
+        let sh = |script: &str| crate::history::sh(w, &server, &format!("{CONNECT} {script}"));
+        let setup = "create table t(n); insert into t values(1)";
+        sh(&format!("connect a '{setup}; {begin}' 'insert into t values(2)'"));
         relay.cut();
-        sh("touch b.go; connect b 'insert into t values(3)'; touch b/new");
+        if when != Continues::AfterOutage {
+            sh("touch a.go");
+        }
+        sh(&format!("touch b.go; connect b '{other} insert into t values(3)'; touch b/new"));
+        if when == Continues::DuringOutageBeforeCrash {
+            Keeper::of(&a).kill();
+        }
         relay.silence();
         sh("eventually ls a/new");
-        Keeper::of(&a).kill();
+        if when == Continues::AfterOutage {
+            Keeper::of(&a).kill();
+        }
         sh("touch a.go; eventually test -e a.done; test ! -e a.ok
             sqlite3 -init /dev/null a/db 'insert into t values(4)'
             test $(sqlite3 -init /dev/null b/db 'select group_concat(n) from t') = 1,3,4");
     });
+}
+
+#[test]
+fn regression_sqlite_creates_no_journal_after_it_has_lost_its_locks() {
+    interrupted_transaction("begin exclusive", "", Continues::AfterOutage);
+}
+
+#[test]
+fn regression_sqlite_gets_no_journal_from_a_new_daemon_after_it_has_lost_its_locks() {
+    interrupted_transaction("begin exclusive", "", Continues::DuringOutageBeforeCrash);
+}
+
+#[test]
+fn regression_sqlite_saves_no_journal_after_it_has_lost_its_locks() {
+    let begin = "pragma synchronous=off; begin exclusive; update t set n = 0";
+    interrupted_transaction(begin, "pragma journal_mode=memory;", Continues::DuringOutage);
 }
 
 #[test]

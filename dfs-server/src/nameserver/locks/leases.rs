@@ -5,6 +5,7 @@ use super::slots::LockSlots;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::namespace::access::Access;
+use crate::nameserver::namespace::late_journals;
 use crate::nameserver::namespace::lock_check::LockCheck;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
@@ -258,7 +259,11 @@ impl Leases {
         }
         let now = self.state.clock.now();
         self.state.lock().admit(now, caller)?;
-        self.state.lock().may_rescue(caller.sid, ino)?;
+        let allowed = Box::pin(late_journals::check(&self.state, &self.access, caller, ino)).await;
+        let allowed = allowed.and(self.state.lock().may_rescue(caller.sid, ino));
+        // The old lease still exists if these checks have fenced its commit.
+        let old = Guard { ino, grant: GrantId(old_fence.0), fence: old_fence };
+        allowed.inspect_err(|_| self.end(caller, old))?;
         let event = |req| {
             grant::Event::Rescue(grant::Rescue {
                 req,
@@ -274,7 +279,9 @@ impl Leases {
         if (is_base || planted(Fault::NoBaseCheck))
             && self.lock_check.not_locked_by_others(caller, ino).is_ok()
         {
-            self.state.lock().rescued.insert(grant.fence);
+            let mut machines = self.state.lock();
+            machines.rescued.insert(grant.fence);
+            machines.rescued_files.entry(caller.sid).or_default().insert(ino);
             return Ok(grant);
         }
         self.end(caller, Guard { ino, grant: grant.id, fence: grant.fence });

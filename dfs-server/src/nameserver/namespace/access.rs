@@ -249,6 +249,13 @@ impl Access {
     pub async fn prepare_path_checks(self: &Arc<Self>, caller: &Caller) {
         let is_ready = self.has_name_index.load(Ordering::Relaxed);
         if !is_ready && !resolve::searches_all(&self.state.context(caller)) {
+            self.prepare_name_index().await;
+        }
+    }
+
+    /// Builds that index on the blocking pool.
+    pub(super) async fn prepare_name_index(self: &Arc<Self>) {
+        if !self.has_name_index.load(Ordering::Relaxed) {
             let this = self.clone();
             // It is cancelled only when the server stops.
             let _ = self.state.spawn_blocking(async move { this.index_names() }).await;

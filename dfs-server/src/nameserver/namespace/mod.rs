@@ -14,6 +14,7 @@ pub(crate) mod delegate;
 pub(crate) mod dry_runs;
 pub(crate) mod history;
 mod late_changes;
+pub(crate) mod late_journals;
 pub(crate) mod lock_check;
 pub(crate) mod lookups;
 pub(super) mod lost_numbers;

@@ -4,9 +4,9 @@
 //! retransmitted request attaches to it (PROTOCOL 2.7).
 
 use super::access::{Access, is_denied};
-use super::late_changes;
 use super::lock_check::LockCheck;
 use super::lookups::FIRST_PAGE;
+use super::{late_changes, late_journals};
 use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::changes::ChangedItems;
@@ -184,6 +184,11 @@ impl Mutator {
         let grants = mutation.guards.iter().map(|guard| guard.grant);
         let _paused = RecallPause::begin(&self.state, caller.sid, grants);
         let intents = self.reached_intents(caller, mutation).await?;
+        if let Some(guard) = mutation.guards.first()
+            && late_journals::is_suspect(&self.state, caller, guard)
+        {
+            Box::pin(late_journals::check(&self.state, &self.access, caller, guard.ino)).await?;
+        }
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) =
             RegisteredMutation::begin(self.state.clone(), origin, intents.clone());

@@ -38,6 +38,8 @@ pub struct Machines {
     pub grants: GrantTable,
     /// The leases from `Rescue` that have had no commit yet.
     pub(crate) rescued: HashSet<Fence>,
+    /// The files that each session has rescued since its last lapse. Nobody else had changed them.
+    pub(crate) rescued_files: HashMap<SessionId, HashSet<Ino>>,
     /// Callback promises and invalidations.
     pub hub: CallbackManager,
     /// Record locks.
@@ -92,6 +94,7 @@ impl Machines {
             }),
             grants: GrantTable::new(),
             rescued: HashSet::new(),
+            rescued_files: HashMap::new(),
             hub: CallbackManager::new(callback::Config {
                 pushes_above,
                 ..callback::Config::default()
@@ -265,10 +268,18 @@ impl Machines {
     /// Fails with `Fenced` if another session has a record lock on the file. Data that has lost its
     /// lease may have lost a lock too, and must not change what the next holder has read.
     pub(crate) fn may_rescue(&self, sid: SessionId, ino: Ino) -> Result<()> {
-        let mut locks = self.locks.locks_from(ino).take_while(|(of, ..)| *of == ino);
-        let is_locked = locks.any(|(_, lock, waits)| waits.is_none() && lock.owner.session != sid);
+        let is_locked = self.locks_on(ino).any(|lock| lock.owner.session != sid);
         require!(!is_locked, Fenced, "another client has locked inode {ino}");
         Ok(())
+    }
+
+    /// The record locks that are held on a file.
+    pub(crate) fn locks_on(&self, ino: Ino) -> impl Iterator<Item = lock::RecordLock> {
+        let held = self
+            .locks
+            .locks_from(ino)
+            .take_while(move |(of, _, since)| *of == ino && since.is_none());
+        held.map(|(_, lock, _)| lock)
     }
 
     /// Allocates `count` consecutive sequence numbers and returns the first.

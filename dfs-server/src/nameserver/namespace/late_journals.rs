@@ -1,0 +1,55 @@
+//! Refuses late data for SQLite's `NAME-journal` once another client has taken over `NAME`.
+//!
+//! That client may not have touched the journal, so neither its lease nor its version shows a
+//! conflict. The next reader would use it to roll the newer commits back.
+
+use super::access::Access;
+use crate::nameserver::mutation::Guard;
+use crate::nameserver::state::State;
+use crate::nameserver::state::absences::is_newer;
+use crate::nameserver::{Caller, resolve};
+use dfs_core::access::Credentials;
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::name::Name;
+use dfs_core::session::LostItem;
+use dfs_core::{Ino, Result};
+use std::sync::Arc;
+
+/// Whether data under this grant may have been written under a lock that is lost.
+pub(super) fn is_suspect(state: &State, caller: &Caller, guard: &Guard) -> bool {
+    let (machines, sid) = (state.inspect(), caller.sid);
+    machines.rescued.contains(&guard.fence)
+        || guard.fence.0 < machines.lapses.last(sid).0
+            && machines.sessions.lost(sid).any(|item| matches!(item, LostItem::Locks { .. }))
+}
+
+/// Fails with `Fenced` if `ino` is the journal of a database that others have locked or changed.
+pub(crate) async fn check(
+    state: &State,
+    access: &Arc<Access>,
+    caller: &Caller,
+    ino: Ino,
+) -> Result<()> {
+    access.prepare_name_index().await;
+    let Some(database) = database_of(state, caller, ino)? else { return Ok(()) };
+    let journal = resolve::attr(&*state.store, ino)?;
+    let (machines, sid) = (state.inspect(), caller.sid);
+    if machines.locks_on(database.ino).any(|lock| lock.exclusive && lock.owner.session == sid) {
+        return Ok(());
+    }
+    let is_changed = is_newer(database.ctime, journal.ctime)
+        && !machines.rescued_files.get(&sid).is_some_and(|own| own.contains(&database.ino));
+    require!(!is_changed, Fenced, "the database of inode {ino} has changed");
+    machines.may_rescue(sid, database.ino)
+}
+
+fn database_of(state: &State, caller: &Caller, journal: Ino) -> Result<Option<Attr>> {
+    let root = Caller { who: Credentials::root(), ..caller.clone() };
+    for entry in state.store.names_of(journal)? {
+        if let Some(Ok(name)) = entry.name.as_bytes().strip_suffix(b"-journal").map(Name::new) {
+            let found = resolve::lookup(&state.context(&root), &*state.store, entry.dir, &name)?;
+            return Ok(found.filter(|attr| attr.kind == Kind::File));
+        }
+    }
+    Ok(None)
+}
