@@ -16,11 +16,7 @@ impl Machines {
         match effect {
             session::Effect::JournalOpen { session } => self.opened(now, session, queue),
             session::Effect::JournalClose { sid, reason } => self.closed(sid, reason),
-            session::Effect::JournalLost { sid, item } if self.is_remembered(sid) => {
-                tracing::warn!(session = %sid, ?item, "revoked from a session");
-                self.record(Entry::Lost(sid, item), Continuation::Nothing);
-            }
-            session::Effect::JournalLost { .. } => {}
+            session::Effect::JournalLost { sid, item } => self.record_loss(sid, item),
             session::Effect::Lapsed { sid } => {
                 tracing::info!(session = %sid, "session lapsed");
                 self.record_lapse(sid);
@@ -127,6 +123,13 @@ impl Machines {
         for effect in self.with_seq(|m, seq| m.sessions.step(now, event, seq)) {
             let answered = self.session_effect(now, effect, queue);
             debug_assert!(answered.is_none(), "a conflict has no reply");
+        }
+    }
+
+    fn record_loss(&mut self, sid: SessionId, item: LostItem) {
+        if self.is_remembered(sid) {
+            tracing::warn!(session = %sid, ?item, "revoked from a session");
+            self.record(Entry::Lost(sid, item), Continuation::Nothing);
         }
     }
 
