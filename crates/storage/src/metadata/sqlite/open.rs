@@ -33,11 +33,13 @@ impl SqliteStore {
         for _ in 0..READERS {
             readers.push(connect_reader(path)?);
         }
+        let file = File::options().write(true).open(path);
+        let file = file.map_err(|e| disk::failed(format_args!("open {}", path.display()), &e))?;
         Ok(SqliteStore {
             syncing: Mutex::new(open_log(path)?),
             path: path.to_path_buf(),
             readers: Readers::new(readers),
-            writer: Mutex::new(Writer::new(writer)),
+            writer: Mutex::new(Writer::new(writer, file)),
             // A process that was killed may have left commits that no sync has covered.
             unsynced: AtomicBool::new(true),
             broken: AtomicBool::new(false),
@@ -63,8 +65,7 @@ fn open_log(path: &Path) -> Result<File> {
 }
 
 fn set_up_writer(conn: &Connection) -> rusqlite::Result<()> {
-    // A checkpoint can grow the database by the size of the log, which the reserve of a small disk
-    // must cover.
+    // The reserve of a small disk must cover the log.
     let disk = conn.path().and_then(|path| disk::Space::of(Path::new(path)).ok());
     let pages = disk.map_or(u64::MAX, |disk| disk.total >> 20).clamp(64, 1000);
     conn.pragma_update(None, "wal_autocheckpoint", pages as i64)?;

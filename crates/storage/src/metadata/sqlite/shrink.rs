@@ -85,8 +85,14 @@ mod tests {
         reader.execute_batch("BEGIN; SELECT * FROM leader").unwrap();
         assert!((0..200).any(|_| commit(47, 60_000).is_err()), "the log fills the disk");
         assert_eq!(store.shrink(0), Ok(()));
-        drop(reader);
+        reader.execute_batch("COMMIT").unwrap();
         commit(47, 60_000).unwrap();
+
+        store.shrink(0).unwrap();
+        reader.execute_batch("BEGIN; SELECT * FROM leader").unwrap();
+        assert!((48..200).any(|key| commit(key, 60_000).is_err()), "new rows fill the disk");
+        drop(reader);
+        (24..200).for_each(|key| commit(key, 1).unwrap());
     }
 
     #[test]

@@ -9,6 +9,9 @@ use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, errno};
 use rusqlite::{Connection, ffi, params};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
+use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
@@ -16,12 +19,36 @@ use std::sync::atomic::Ordering;
 pub(super) struct Writer {
     pub(super) conn: Connection,
     durability: Durability,
+    /// The database. Dropped after `conn`, because closing it drops SQLite's locks.
+    file: File,
 }
 
 impl Writer {
     /// Over a connection with `synchronous=FULL`.
-    pub(super) fn new(conn: Connection) -> Writer {
-        Writer { conn, durability: Durability::Strict }
+    pub(super) fn new(conn: Connection, file: File) -> Writer {
+        Writer { conn, durability: Durability::Strict, file }
+    }
+
+    /// The size of the database once its log is checkpointed.
+    fn size(&self) -> Result<u64> {
+        let number = |name| {
+            let value = self.conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
+            value.map(i64::unsigned_abs).map_err(|e| failed("measure the database", &e))
+        };
+        Ok(number("page_count")? * number("page_size")?)
+    }
+
+    /// Allocates the pages that a transaction adds. Without space for its checkpoint, the log could
+    /// never be emptied, and so nothing could be deleted any more.
+    fn allocate_from(&self, old_size: u64) -> Result<()> {
+        let growth @ 1.. = self.size()?.saturating_sub(old_size) else { return Ok(()) };
+        match fallocate(&self.file, FallocateFlags::KEEP_SIZE, old_size, growth) {
+            Err(Errno::NOSPC | Errno::DQUOT) => {
+                Err(FsError::new(Code::NoSpace, "metadata store: cannot grow: the disk is full"))
+            }
+            // Not every file system can allocate, and SQLite reports a disk that fails.
+            _ => Ok(()),
+        }
     }
 
     fn set_durability(&mut self, durability: Durability) -> rusqlite::Result<()> {
@@ -197,7 +224,9 @@ impl SqliteStore {
         writer.set_durability(durability).map_err(|e| failed("set the durability", &e))?;
         let txn = Transaction::begin(&writer.conn, "BEGIN IMMEDIATE")
             .map_err(|e| failed("start a transaction", &e))?;
+        let old_size = writer.size()?;
         let result = change(txn.conn)?;
+        writer.allocate_from(old_size)?;
         txn.commit().map_err(|e| self.write_failed("commit", &e))?;
         if durability == Durability::Relaxed {
             self.unsynced.store(true, Ordering::Release);
