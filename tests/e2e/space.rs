@@ -391,7 +391,7 @@ fn regression_request_that_cannot_fit_keeps_the_data_of_an_interrupted_upload() 
         touch -d yesterday part; dfs put --bwlimit 8M part /interrupted &
         stores() { test $(du -sm disk/data/objects | cut -f1) -ge $1; }
         eventually stores 60; kill -KILL $!
-        refused 'no space' dfs put large /large; refused 'No space' fallocate -l 100M a/new
+        refused 'no space' dfs put large /large; refused 'No space' fallocate -l 85M a/new
         stores 52; truncate -s 66M large; dfs put large /large; cmp large a/large";
     on_each_server(script, true);
 }

@@ -19,6 +19,8 @@ use std::time::Duration;
 pub(super) struct Pass {
     pub(super) removed: Totals,
     pub(super) waiting: Totals,
+    /// The bytes of `waiting` that wait for nothing but their delay.
+    pub(super) delayed_bytes: u64,
     /// The number of objects whose deletion has failed.
     pub(super) failed: usize,
     /// The shortest remaining delay of the waiting objects; zero if one is held or failed.
@@ -77,6 +79,9 @@ impl Collector {
             page.into_iter().zip(self.server.references.holds(names).await?).zip(sizes)
         {
             let remaining = count.remaining(delay, now_s);
+            if !remaining.is_zero() && holds.usage != Usage::Held {
+                pass.delayed_bytes += bytes;
+            }
             match remaining.is_zero() && holds.usage != Usage::Held && self.may_delete() {
                 true => due.push((name, bytes)),
                 false => pass.postpone(bytes, remaining),

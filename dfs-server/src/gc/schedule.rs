@@ -56,7 +56,11 @@ impl Collector {
             let wanted = activity.wanted_by(requested);
             let pass = Box::pin(self.step(&mut schedule, wanted)).await.inspect_err(log);
             if let Some(garbage) = wanted {
-                activity.note_collected(garbage, pass.and_then(|pass| self.waiting_bytes(pass)));
+                let pass = pass.and_then(|pass| self.check_complete(pass));
+                activity.note_collected(Garbage::Due, pass.clone().map(|it| it.delayed_bytes));
+                if garbage == Garbage::All {
+                    activity.note_collected(garbage, pass.map(|it| it.waiting.bytes));
+                }
                 activity.serve_space_requests(requested);
             }
             // Waiting garbage is due early when space becomes short.
@@ -79,15 +83,15 @@ impl Collector {
         }
     }
 
-    /// The garbage that is held or not due after a pass. Fails if that has left any other.
-    fn waiting_bytes(&self, pass: Pass) -> Result<u64> {
+    /// Fails if a pass has left garbage that is due and not held.
+    fn check_complete(&self, pass: Pass) -> Result<Pass> {
         if let Some((cause, remedy)) = self.obstacle() {
             fail!(NotPermitted, "{cause}; {remedy}");
         }
         // A file store may return.
         let code = if self.server.objects.is_shared() { Code::Unavailable } else { Code::Io };
         match pass.failed {
-            0 => Ok(pass.waiting.bytes),
+            0 => Ok(pass),
             _ => Err(FsError::new(code, "a deletion has failed; see `dfs health` and the log")),
         }
     }

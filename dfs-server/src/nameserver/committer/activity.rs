@@ -93,8 +93,8 @@ impl Activity {
         let _ = self.collect(Garbage::All).await;
     }
 
-    /// Has the collector delete garbage now. Returns the bytes that are held or not due, and fails
-    /// unless the rest is deleted. Returns `None` if no collector runs.
+    /// Has the collector delete garbage now, and fails unless it has. Returns the bytes that only
+    /// their delay keeps, or with [`Garbage::All`] those that are held; `None` if no collector runs.
     pub(crate) async fn collect(&self, garbage: Garbage) -> Result<Option<u64>> {
         if self.requested.receiver_count() == 0 {
             return Ok(None);
@@ -123,7 +123,7 @@ impl Activity {
 
     /// Sets the result of [`collect`](Self::collect) for the requests that are served next.
     pub(crate) fn note_collected(&self, garbage: Garbage, result: Result<u64>) {
-        self.collected.lock()[..=garbage as usize].fill(Some(result));
+        self.collected.lock()[garbage as usize] = Some(result);
     }
 
     /// Receives the number of requests for space.
