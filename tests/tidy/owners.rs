@@ -56,6 +56,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/metadata/long_listing.rs",
             "dfs-server/src/nameserver/committer/accounts.rs",
             "dfs-server/src/nameserver/committer/homes.rs",
+            "dfs-server/src/nameserver/state/authors.rs",
             "dfs-server/src/nameserver/views.rs",
             "crates/storage/src/metadata/cached/cache.rs",
             "crates/client/src/metadata/prefetch.rs",

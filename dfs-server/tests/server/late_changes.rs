@@ -1,6 +1,7 @@
 //! Changes that a client acknowledged before its session lapsed, and that arrive afterwards
 //! (`docs/internals/design/delegated-directories.md`).
 
+use crate::harness::clock::StoppedClock;
 use crate::harness::{Client, Running, run_within};
 use crate::protocol::call_stream;
 use dfs_core::Code;
@@ -157,18 +158,58 @@ fn guarded_change_is_refused_if_a_lapse_has_overtaken_it() {
     });
 }
 
+/// Requests a lease on the current version in place of a lost one.
+async fn rescue(client: &mut Client, name: &str, fence: u64) -> Result<Grant, Code> {
+    let Attr { ino, content_ver: base_ver, .. } = client.lookup(name).await.attr.unwrap();
+    let request = client.ask(RescueReq { caller: None, ino, base_ver, fence });
+    let reply = client.coherence.rescue(request).await.unwrap().into_inner().into_result();
+    reply.map(|it| it.grant.unwrap()).map_err(|it| it.code)
+}
+
+#[test]
+fn regression_only_changes_of_other_clients_refuse_the_journal_of_a_database() {
+    for (author, delay, refusal) in [(1, 1, None), (2, 0, Some(Code::Fenced))] {
+        run_within(LIMIT, async {
+            let (dir, clock) = (tempfile::tempdir().unwrap(), StoppedClock::new());
+            let server = Running::start_at(dir.path(), clock.clone(), |it| it).await;
+            let mut a = Client::connect(&server, 1).await;
+            let ino = create(&mut a, "db").await;
+            let fence = a.create("db-journal").await.grant.unwrap().fence;
+            assert_eq!(a.ask_code(CloseReq::default()).await, None);
+            clock.advance(Duration::from_secs(delay));
+            let mut writer = Client::connect_as(&server, ([author; 16], [8; 16])).await;
+            let set = Some(SetAttr { size: Some(1), ..Default::default() });
+            assert_eq!(writer.ask_code(SetAttrReq { ino, set, ..Default::default() }).await, None);
+            assert_eq!(writer.ask_code(CloseReq::default()).await, None);
+            let mut a = Client::connect_as(&server, ([1; 16], [9; 16])).await;
+            assert_eq!(rescue(&mut a, "db-journal", fence).await.err(), refusal);
+        });
+    }
+}
+
 #[test]
 fn regression_rescued_data_is_not_committed_under_a_record_lock_of_another_client() {
+    lock_after_a_rescue(false);
+}
+
+#[test]
+fn regression_later_part_of_rescued_data_is_not_committed_under_a_record_lock_of_another_client() {
+    lock_after_a_rescue(true);
+}
+
+fn lock_after_a_rescue(has_first_part: bool) {
     run_within(LIMIT, async {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start_without_expiry(dir.path()).await;
         let (mut a, mut b) = (Client::connect(&server, 1).await, Client::connect(&server, 2).await);
         let ino = create(&mut a, "f").await;
+        let Grant { id: grant, fence, .. } = rescue(&mut a, "f", 1).await.unwrap();
+        if has_first_part {
+            let part = CommitReq { ino, grant, fence, size: 1, ..Default::default() };
+            assert_eq!(a.ask_code(CommitReq { is_partial: true, ..part }).await, None);
+        }
         let base_ver = a.lookup("f").await.attr.unwrap().content_ver;
         let rescue = RescueReq { caller: None, ino, base_ver, fence: 1 };
-        let request = a.ask(rescue.clone());
-        let reply = a.coherence.rescue(request).await.unwrap().into_inner().into_result();
-        let Grant { id: grant, fence, .. } = reply.unwrap().grant.unwrap();
         assert_eq!(b.ask_code(LockReq { ino, ..Default::default() }).await, None);
         let commit = CommitReq { ino, grant, fence, base_ver, size: 1, ..Default::default() };
         assert_eq!(a.ask_code(commit.clone()).await, Some(Code::Fenced));

@@ -167,6 +167,9 @@ impl Services {
                     .await?
             }
         };
+        if !req.is_partial {
+            self.server.leases.saved(grant.fence);
+        }
         Ok(commit_rep(&applied, roomy))
     }
 

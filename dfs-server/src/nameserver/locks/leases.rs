@@ -259,11 +259,15 @@ impl Leases {
         }
         let now = self.state.clock.now();
         self.state.lock().admit(now, caller)?;
-        let allowed = Box::pin(late_journals::check(&self.state, &self.access, caller, ino)).await;
+        let old = Guard { ino, grant: GrantId(old_fence.0), fence: old_fence };
+        let first = self.state.inspect().rescued.get(&old_fence).copied().unwrap_or(old_fence);
+        let allowed = Box::pin(late_journals::check(&self.state, &self.access, caller, old)).await;
         let allowed = allowed.and(self.state.lock().may_rescue(caller.sid, ino));
         // The old lease still exists if these checks have fenced its commit.
-        let old = Guard { ino, grant: GrantId(old_fence.0), fence: old_fence };
-        allowed.inspect_err(|_| self.end(caller, old))?;
+        if allowed.as_ref().is_err_and(|error| error.code == Code::Fenced) {
+            self.end(caller, old);
+        }
+        allowed?;
         let event = |req| {
             grant::Event::Rescue(grant::Rescue {
                 req,
@@ -280,12 +284,18 @@ impl Leases {
             && self.lock_check.not_locked_by_others(caller, ino).is_ok()
         {
             let mut machines = self.state.lock();
-            machines.rescued.insert(grant.fence);
-            machines.rescued_files.entry(caller.sid).or_default().insert(ino);
+            let (author, _) = machines.author_now(caller.sid);
+            machines.rescued.insert(grant.fence, first);
+            machines.authors.rescued(ino, author);
             return Ok(grant);
         }
         self.end(caller, Guard { ino, grant: grant.id, fence: grant.fence });
         Err(FsError::new(Code::Fenced, format!("inode {ino} was committed or locked meanwhile")))
+    }
+
+    /// Records that all data under a lease is committed, which ends the checks of a rescue.
+    pub(crate) fn saved(&self, fence: Fence) {
+        self.state.lock().rescued.remove(&fence);
     }
 
     /// A grant with the size that quotas leave its file. That is only a hint; the commit decides.

@@ -102,6 +102,8 @@ pub(super) fn record(
 ) {
     let (now, mut machines) = (state.clock.now(), state.lock());
     machines.absences.changed(now, sid, targets(intents));
+    let (author, seq) = machines.author_now(sid);
+    targets(intents).chain(created).for_each(|ino| machines.authors.changed(ino, author, seq));
     if let Some(ino) = created.filter(|_| machines.absences.has_just_returned(now, sid)) {
         machines.absences.touch(sid, ino, Timestamp::default());
     }

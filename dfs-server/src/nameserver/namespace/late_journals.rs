@@ -18,17 +18,18 @@ use std::sync::Arc;
 /// Whether data under this grant may have been written under a lock that is lost.
 pub(super) fn is_suspect(state: &State, caller: &Caller, guard: &Guard) -> bool {
     let (machines, sid) = (state.inspect(), caller.sid);
-    machines.rescued.contains(&guard.fence)
+    machines.rescued.contains_key(&guard.fence)
         || guard.fence.0 < machines.lapses.last(sid).0
             && machines.sessions.lost(sid).any(|item| matches!(item, LostItem::Locks { .. }))
 }
 
-/// Fails with `Fenced` if `ino` is the journal of a database that others have locked or changed.
+/// Fails with `Fenced` if a lease is for the journal of a database that others have locked, or
+/// have changed since it was granted.
 pub(crate) async fn check(
     state: &State,
     access: &Arc<Access>,
     caller: &Caller,
-    ino: Ino,
+    Guard { ino, fence, .. }: Guard,
 ) -> Result<()> {
     access.prepare_name_index().await;
     let Some(database) = database_of(state, caller, ino)? else { return Ok(()) };
@@ -37,10 +38,18 @@ pub(crate) async fn check(
     if machines.locks_on(database.ino).any(|lock| lock.exclusive && lock.owner.session == sid) {
         return Ok(());
     }
-    let is_changed = is_newer(database.ctime, journal.ctime)
-        && !machines.rescued_files.get(&sid).is_some_and(|own| own.contains(&database.ino));
+    let (author, now) = machines.author_now(sid);
+    let first = machines.rescued.get(&fence).copied().unwrap_or(fence);
+    let is_changed = machines.authors.has_other(database.ino, author, first, now);
+    let is_changed = is_changed.unwrap_or_else(|| is_changed_later(&database, &journal));
     require!(!is_changed, Fenced, "the database of inode {ino} has changed");
     machines.may_rescue(sid, database.ino)
+}
+
+/// Without a record of its author, any later change counts. Only an empty file has no version.
+fn is_changed_later(database: &Attr, journal: &Attr) -> bool {
+    (1..database.content_ver).contains(&journal.content_ver)
+        || is_newer(database.ctime, journal.ctime)
 }
 
 fn database_of(state: &State, caller: &Caller, journal: Ino) -> Result<Option<Attr>> {

@@ -187,7 +187,7 @@ impl Mutator {
         if let Some(guard) = mutation.guards.first()
             && late_journals::is_suspect(&self.state, caller, guard)
         {
-            Box::pin(late_journals::check(&self.state, &self.access, caller, guard.ino)).await?;
+            Box::pin(late_journals::check(&self.state, &self.access, caller, *guard)).await?;
         }
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) =
@@ -314,11 +314,7 @@ impl Mutator {
         let done = done.await.map_err(|_| stopping())?;
         // Also after an error, which can leave the outcome unknown.
         self.coherence.recent.record(&changed, self.state.clock.wall());
-        let done = done?;
-        for guard in &mutation.guards {
-            self.state.lock().rescued.remove(&guard.fence);
-        }
-        let mut applied = self.applied(caller, running, done)?;
+        let mut applied = self.applied(caller, running, done?)?;
         self.coherence.announce(changed);
         let dirs: Vec<Ino> = directories_of(&applied.outcome).collect();
         if let Err(error) = self.coherence.delegations.record(&dirs).await {

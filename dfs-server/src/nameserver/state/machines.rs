@@ -9,6 +9,7 @@
 mod sessions;
 
 use super::absences::Absences;
+use super::authors::{Author, Authors};
 use super::delegation_table::DelegationTable;
 use super::journal::{Continuation, Entry, Record};
 use super::lapses::Lapses;
@@ -26,7 +27,7 @@ use dfs_core::range::Range;
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, SessionTable};
 use dfs_core::{BootTime, Fence, FsError, Ino, RequestId, Result, Seq, SessionId, negotiate};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
@@ -36,10 +37,10 @@ pub struct Machines {
     pub sessions: SessionTable,
     /// Read and write leases.
     pub grants: GrantTable,
-    /// The leases from `Rescue` that have had no commit yet.
-    pub(crate) rescued: HashSet<Fence>,
-    /// The files that each session has rescued since its last lapse. Nobody else had changed them.
-    pub(crate) rescued_files: HashMap<SessionId, HashSet<Ino>>,
+    /// The leases from `Rescue` whose data is not committed yet, with those that they replace.
+    pub(crate) rescued: HashMap<Fence, Fence>,
+    /// Who has changed each inode.
+    pub(crate) authors: Authors,
     /// Callback promises and invalidations.
     pub hub: CallbackManager,
     /// Record locks.
@@ -86,6 +87,7 @@ impl Machines {
     /// Empty machines.
     pub fn new(seq: Arc<Mutex<Sequencer>>, leader_epoch: u16) -> Machines {
         let pushes_above = Seq::start_of(leader_epoch).0;
+        let authors = Authors::new(seq.lock().expect("no panic under this lock").last());
         Machines {
             sessions: SessionTable::new(session::Config {
                 term: timers().session_term(),
@@ -93,8 +95,8 @@ impl Machines {
                 ..session::Config::default()
             }),
             grants: GrantTable::new(),
-            rescued: HashSet::new(),
-            rescued_files: HashMap::new(),
+            rescued: HashMap::new(),
+            authors,
             hub: CallbackManager::new(callback::Config {
                 pushes_above,
                 ..callback::Config::default()
@@ -251,7 +253,7 @@ impl Machines {
     pub fn holds(&self, caller: &Caller, mutation: &Mutation) -> Result<()> {
         let Mutation { guards, ranges, .. } = mutation;
         self.lapses.check(caller.sid, caller.checked_lapse)?;
-        for guard in guards.iter().filter(|guard| self.rescued.contains(&guard.fence)) {
+        for guard in guards.iter().filter(|guard| self.rescued.contains_key(&guard.fence)) {
             self.may_rescue(caller.sid, guard.ino)?;
         }
         if !ranges.is_empty() {
@@ -280,6 +282,12 @@ impl Machines {
             .locks_from(ino)
             .take_while(move |(of, _, since)| *of == ino && since.is_none());
         held.map(|(_, lock, _)| lock)
+    }
+
+    /// The author of a session's changes, and the last sequence number.
+    pub(crate) fn author_now(&self, sid: SessionId) -> (Author, Seq) {
+        let now = self.seq.lock().expect("no panic under this lock").last();
+        (self.rows.get(&sid).map(|row| row.uuid), now)
     }
 
     /// Allocates `count` consecutive sequence numbers and returns the first.

@@ -9,6 +9,7 @@
 //! record takes effect only when it and all earlier ones are durable (I3).
 
 pub(crate) mod absences;
+pub(crate) mod authors;
 pub(super) mod closes;
 pub(crate) mod delegation_table;
 pub(crate) mod journal;

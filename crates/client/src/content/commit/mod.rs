@@ -349,6 +349,7 @@ impl Committer {
             release: matches!(purpose, CommitPurpose::Return),
             later: !matches!(purpose, CommitPurpose::Sync),
             create: None,
+            is_partial: job.rest.is_some(),
             pack_crc: job.attached.as_ref().map(|_| convert::inline_crc(&extents)),
             // The RPC layer replaces the value at each attempt.
             sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),

@@ -57,7 +57,6 @@ impl Machines {
                 self.delegations.forget(sid);
                 self.absences.forget(sid);
                 self.lapses.forget(sid);
-                self.rescued_files.remove(&sid);
                 self.replay.forget(sid);
                 self.outboxes.close(sid);
             }
@@ -138,7 +137,6 @@ impl Machines {
         if self.is_remembered(sid) {
             let lapse = self.allocate_seq(1);
             self.lapses.set(sid, lapse);
-            self.rescued_files.remove(&sid);
             self.record(Entry::Lapsed(sid, lapse), Continuation::Nothing);
         }
     }
