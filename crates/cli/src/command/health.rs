@@ -173,15 +173,17 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
         let hint = "if its login has ended, run `dfs login`; the mount reconnects by itself";
         checks = vec![check("mount", false, found, Some(hint))];
     }
+    let count = |n: u64| if n == 1 { "1 file".into() } else { format!("{n} files") };
     let (files, oldest) = (status.unsaved.len(), status.unsaved.first().map_or(0, |f| f.since_ms));
     let late = Duration::from_millis(oldest) >= UNSAVED_AGE_THRESHOLD;
     if late {
-        let found = format!("{at}: {files} files unsaved for up to {}", text::millis(oldest));
+        let found =
+            format!("{at}: {} unsaved for up to {}", count(files as u64), text::millis(oldest));
         let hint = "`dfs status` lists them with the cause; keep this machine running until they are saved";
         checks.push(check("unsaved", false, found, Some(hint)));
     }
     if status.recovered > 0 {
-        let found = format!("{at}: {} files could not be saved", status.recovered);
+        let found = format!("{at}: {} could not be saved", count(status.recovered.into()));
         let hint = "`dfs recovered ls` lists them; apply or drop each one";
         checks.push(check("recovery", false, found, Some(hint)));
     }
