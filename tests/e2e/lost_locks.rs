@@ -15,15 +15,23 @@ const LIMIT: Duration = Duration::from_secs(240);
 
 type Change = fn(&File, &Path) -> io::Result<()>;
 
-const CHANGES: [(&str, Change); 7] = [
+const CHANGES: [(&str, Change); 10] = [
     ("write", |file, _| file.write_all_at(b"x", 0)),
     ("ftruncate", |file, _| file.set_len(0)),
     ("truncate", |_, path| Ok(nix::unistd::truncate(path, 0)?)),
     ("open", |_, path| File::create(path)?.sync_all()),
+    ("reopen-write", |_, path| reopened(path, |file| file.write_all_at(b"x", 0))),
+    ("reopen-ftruncate", |_, path| reopened(path, |file| file.set_len(0))),
+    ("append", |_, path| File::options().append(true).open(path)?.write_all_at(b"x", 0)),
     ("unlink", |_, path| fs::remove_file(path)),
     ("move", |_, path| fs::rename(path, path.with_file_name("moved"))),
     ("replace", |_, path| fs::rename(path.with_file_name("other"), path)),
 ];
+
+fn reopened(path: &Path, change: fn(&File) -> io::Result<()>) -> io::Result<()> {
+    let file = sys::open(path, O_RDWR)?;
+    change(&file).and_then(|()| file.sync_all())
+}
 
 fn locked(path: &Path) -> File {
     let file = sys::open(path, O_RDWR).unwrap();
@@ -146,9 +154,10 @@ fn regression_loss_of_a_lock_does_not_end_a_later_lock_on_its_file() {
         locked(&b.at("f"));
         relay.silence();
         wait::until_true(LIMIT, "the loss is reported", || lost.sync_all().is_err());
-        drop(lost);
         let file = locked(&a.at("f"));
         let save = || file.write_all_at(b"x", 0).and_then(|()| file.sync_all()).unwrap();
+        save();
+        drop(lost);
         Keeper::of(&a).kill();
         save();
         server.kill_and_restart();

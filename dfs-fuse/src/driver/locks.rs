@@ -213,7 +213,11 @@ pub fn set(
             None => lock_call::kind(tid).await,
         };
         vfs.setlk(&creds.without_path_check().await?, ino, &request.record(kind)?, unlock, wait)
-            .await
+            .await?;
+        if !unlock {
+            vfs.locked_through(fh);
+        }
+        Ok(())
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }

@@ -1,10 +1,11 @@
 //! Keeps a program that has lost a record lock from destroying the next holder's work (PROTOCOL
 //! 2.3).
 //!
-//! The open handles of the file fail. Changes by name have no handle, so they fail until the program
+//! The open handles of the file fail. Changes by name or through new handles fail until the program
 //! has released its exclusive lock. SQLite writes its logs under the locks of other files, so the
 //! files of a database count as one.
 
+use super::file::handle::Handle;
 use super::services::Services;
 use crate::handover::Loss;
 use crate::metadata::Target;
@@ -13,6 +14,7 @@ use crate::wait;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The longest wait for the release of a lock, which the kernel reports after close(2) has returned.
@@ -21,9 +23,9 @@ const CLOSING: Duration = Duration::from_secs(1);
 /// A directory and a name in it.
 type Place = (Ino, Name);
 
-/// What a call without a handle changes.
+/// What a call changes.
 pub(crate) enum Subject {
-    /// A file that it truncates.
+    /// A file that it truncates or writes.
     Inode(Ino),
     /// A name that it removes, moves or replaces.
     Name(Place),
@@ -69,6 +71,21 @@ pub(crate) async fn admit(services: &Services, subjects: &[Subject]) -> Result<(
     let Err(error) = check(services, subjects) else { return Ok(()) };
     let released = wait::until(&services.client.locks.released, || check(services, subjects).ok());
     Box::pin(tokio::time::timeout(CLOSING, released)).await.or(Err(error))
+}
+
+/// Like [`check`], at the start of a change through a handle. A later loss fails the handle itself.
+pub(crate) fn check_write(services: &Services, handle: &Handle) -> Result<()> {
+    check(services, subject_of(handle).as_slice())
+}
+
+/// Like [`admit`], for a change through a handle.
+pub(crate) async fn admit_write(services: &Services, handle: &Handle) -> Result<()> {
+    handle.check()?;
+    admit(services, subject_of(handle).as_slice()).await
+}
+
+fn subject_of(handle: &Handle) -> Option<Subject> {
+    (!handle.has_locked.load(Ordering::Relaxed)).then_some(Subject::Inode(handle.file.ino))
 }
 
 /// Like [`admit`], and returns a guard that repeats the check unless the mount has no locks.

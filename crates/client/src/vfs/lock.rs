@@ -12,6 +12,7 @@ use dfs_core::access::Credentials;
 use dfs_core::lock::Kind;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
+use std::sync::atomic::Ordering;
 
 /// The byte of `NAME-shm` that is locked by all who map it (`UNIX_SHM_DMS` in SQLite's
 /// `os_unix.c`).
@@ -31,6 +32,14 @@ impl Vfs {
     /// may have changed, so none is taken through it any more.
     pub fn may_lock(&self, fh: u64) -> Result<()> {
         self.content.may_lock(fh)
+    }
+
+    /// Records that a lock was granted through `fh`. It can then write although another handle of
+    /// the file still relies on a lost lock.
+    pub fn locked_through(&self, fh: u64) {
+        if let Ok(handle) = self.content.services.files.handles.get(fh) {
+            handle.has_locked.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Another owner's lock that conflicts with `lock`, if any (F_GETLK).

@@ -273,6 +273,7 @@ impl Vfs {
                 return self.read_into(fh, off, &mut []).await;
             }
             handle.check_losses()?;
+            lost_locks::admit_write(&self.content.services, &*self.anchor(fh)?).await?;
             let is_written = match self.content.tokens.write(&handle.file, write).await {
                 Err(error) if error.code == Code::NotSupported => {
                     self.write_at_server(handle.ino, write).await?
@@ -329,6 +330,7 @@ impl Vfs {
         size: u64,
     ) -> Result<Attr> {
         let anchor = self.anchor(fh)?;
+        lost_locks::admit_write(&self.content.services, &anchor).await?;
         let guard = Guard::new(move || anchor.check_write(WritePosition::Offset(size)));
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let attr = self.set_at_server(creds, ino, Some(fh), &set, Some(guard)).await?;

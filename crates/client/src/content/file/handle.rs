@@ -69,6 +69,8 @@ pub(crate) struct Handle {
     pub(crate) read_ahead: OnceLock<Reservation>,
     /// It is from an earlier daemon, and its file, version or locks are gone.
     pub(crate) is_stale: AtomicBool,
+    /// A record lock was granted through it, so its program does not rely on an earlier one.
+    pub(crate) has_locked: AtomicBool,
     /// Set if it can write, also if it does so in strict mode.
     pub(crate) base: OnceLock<Arc<Base>>,
     /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
@@ -103,8 +105,20 @@ impl Handle {
         let recent = RecentReads { reported: state.failures, ..RecentReads::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
-        let (is_stale, base) = Default::default();
-        Handle { file, flags, creds, origin, snapshot, read_ahead, is_stale, base, born, recent }
+        let (is_stale, has_locked, base) = Default::default();
+        Handle {
+            file,
+            flags,
+            creds,
+            origin,
+            snapshot,
+            read_ahead,
+            is_stale,
+            has_locked,
+            base,
+            born,
+            recent,
+        }
     }
 
     /// The kind of access, which determines how the kernel opens the handle.

@@ -8,6 +8,7 @@ use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::manifest::Manifest;
 use crate::content::lease::LeaseRequest;
+use crate::content::lost_locks;
 use crate::content::remote::{ContentRequest, system};
 use crate::interrupt;
 use crate::metadata::Key;
@@ -78,6 +79,7 @@ impl Writer {
             let _gate = to.file.gate.write().await;
             let held = to.file.lock().machine.writable();
             let (Some(held), false) = (held, to.file.lock().has_work()) else { continue };
+            lost_locks::admit_write(&self.services, &to).await?;
             to.check_write(WritePosition::Offset(dst_off))?;
             return self.clone_under(&from.file, &to, held, copy).await.map(|()| len);
         }

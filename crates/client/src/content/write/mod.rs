@@ -13,6 +13,7 @@ use crate::content::commit::upload::Uploader;
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, WritePosition};
 use crate::content::lease::LeaseRequest;
+use crate::content::lost_locks;
 use crate::content::read::Reader;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::remote::system;
@@ -119,6 +120,7 @@ impl Writer {
             return None;
         }
         self.services.client.session.lease_left()?;
+        lost_locks::check_write(&self.services, &handle).ok()?;
         let len = data.len() as u64;
         let may_lack_space = file.lock().bytes_max.is_some_and(|max| off.saturating_add(len) > max);
         let is_throttled = file.view().working.dirty_bytes() > self.dirty_bound();
@@ -171,6 +173,7 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
+        lost_locks::admit_write(&self.services, handle).await?;
         let (mut done, mut part) = (0, data.len());
         while done < data.len() {
             let next = &data[done..data.len().min(done + part)];

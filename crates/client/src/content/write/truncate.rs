@@ -30,8 +30,9 @@ impl Writer {
         change: impl Fn(&WorkingFile) -> Result<()>,
     ) -> Result<()> {
         let subject = [Subject::Inode(file.ino)];
-        if handle.is_none() {
-            lost_locks::admit(&self.services, &subject).await?;
+        match handle {
+            Some(handle) => lost_locks::admit_write(&self.services, handle).await?,
+            None => lost_locks::admit(&self.services, &subject).await?,
         }
         let mut squeezed = false;
         loop {
