@@ -1,6 +1,7 @@
 //! Programs whose record locks another client takes while their mount is cut off.
 
 use crate::history::sh;
+use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::relay::Relay;
 use dfs_tests::restarts::Keeper;
 use dfs_tests::{sys, wait, world};
@@ -100,6 +101,34 @@ fn regression_strict_change_under_a_lost_lock_does_not_reach_the_next_holder() {
 #[test]
 fn regression_buffered_strict_write_under_a_lost_lock_does_not_reach_the_next_holder() {
     changes_under_lost_locks("mode=strict,write_back=on");
+}
+
+#[test]
+fn regression_mapped_store_under_a_lost_lock_is_not_saved_after_its_release() {
+    for option in ["hard", "mode=strict"] {
+        world::run(LIMIT, move |w| {
+            let server = w.server_builder().short_session().start();
+            let relay = Relay::to(server.address());
+            let builder = w.mount_builder(&server, "a").source(relay.address().to_string());
+            let (a, b) = (builder.option(option).start(), w.mount(&server, "b"));
+            fs::write(b.at("f"), "old").unwrap();
+            let lost = File::options().write(true).open(a.at("f")).unwrap();
+            lost.lock().unwrap();
+            relay.cut();
+            locked(&b.at("f")).write_all_at(b"new", 0).unwrap();
+            relay.silence();
+            wait::until_true(LIMIT, "the loss is reported", || lost.sync_all().is_err());
+            let file = sys::open(&a.at("f"), O_RDWR).unwrap();
+            let mut mapping = Mapping::new(&file, 3, Sharing::Shared, false).unwrap();
+            mapping.put(0, b"x");
+            drop(lost);
+            // This waits for the release.
+            fs::rename(a.at("f"), a.at("g")).unwrap();
+            assert_eq!(mapping.sync().unwrap_err().raw_os_error(), Some(EIO));
+            drop((mapping, file));
+            assert_eq!(fs::read(b.at("g")).unwrap(), b"new");
+        });
+    }
 }
 
 #[test]

@@ -5,13 +5,15 @@
 //! has released its exclusive lock. SQLite writes its logs under the locks of other files, so the
 //! files of a database count as one.
 
-use super::file::handle::Handle;
+use super::file::handle::{Handle, WritePosition};
 use super::services::Services;
 use crate::handover::Loss;
 use crate::metadata::Target;
 use crate::pending::queue::Guard;
+use crate::types::RecordLock;
 use crate::wait;
 use dfs_core::name::Name;
+use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -82,6 +84,28 @@ pub(crate) fn check_write(services: &Services, handle: &Handle) -> Result<()> {
 pub(crate) async fn admit_write(services: &Services, handle: &Handle) -> Result<()> {
     handle.check()?;
     admit(services, subject_of(handle).as_slice()).await
+}
+
+/// Like [`admit_write`]. A mapped page has the stores of all programs, whichever handle writes it.
+pub(crate) async fn admit_at(
+    services: &Services,
+    handle: &Handle,
+    at: WritePosition,
+) -> Result<()> {
+    match at {
+        WritePosition::Pages(_) => check(services, &[Subject::Inode(handle.file.ino)]),
+        _ => admit_write(services, handle).await,
+    }
+}
+
+/// Has the kernel write mapped stores back while a lost lock of this owner still refuses them.
+pub(crate) async fn refuse_stores(services: &Services, ino: Ino, lock: &RecordLock) {
+    if services.client.locks.has_lost(ino, lock)
+        && let Some(file) = services.files.find(ino)
+    {
+        services.page_cache.invalidate_range(&file, Range::ALL);
+        file.wait_for_invalidations().await;
+    }
 }
 
 fn subject_of(handle: &Handle) -> Option<Subject> {

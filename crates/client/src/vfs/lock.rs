@@ -7,6 +7,7 @@
 
 use super::unlocks;
 use super::{RecordLock, Vfs};
+use crate::content::lost_locks;
 use crate::locks::range_of;
 use dfs_core::access::Credentials;
 use dfs_core::lock::Kind;
@@ -85,6 +86,7 @@ impl Vfs {
         if unlock {
             return self.unlock(creds, ino, lock).await;
         }
+        lost_locks::refuse_stores(&self.content.services, ino, lock).await;
         if ends_exclusive {
             self.release_fence(ino).await?;
         }
@@ -163,6 +165,7 @@ impl Vfs {
         if !self.client.locks.any(ino, lock) && !self.client.locks.has_lost(ino, lock) {
             return Ok(());
         }
+        lost_locks::refuse_stores(&self.content.services, ino, lock).await;
         let saved = self.release_fence(ino).await;
         self.client.locks.remove(ino, lock);
         let request = v1::UnlockReq {

@@ -273,7 +273,7 @@ impl Vfs {
                 return self.read_into(fh, off, &mut []).await;
             }
             handle.check_losses()?;
-            lost_locks::admit_write(&self.content.services, &*self.anchor(fh)?).await?;
+            lost_locks::admit_at(&self.content.services, &*self.anchor(fh)?, at).await?;
             let is_written = match self.content.tokens.write(&handle.file, write).await {
                 Err(error) if error.code == Code::NotSupported => {
                     self.write_at_server(handle.ino, write).await?

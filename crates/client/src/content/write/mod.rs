@@ -173,7 +173,7 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
-        lost_locks::admit_write(&self.services, handle).await?;
+        lost_locks::admit_at(&self.services, handle, at).await?;
         let (mut done, mut part) = (0, data.len());
         while done < data.len() {
             let next = &data[done..data.len().min(done + part)];
