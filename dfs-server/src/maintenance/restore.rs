@@ -60,6 +60,7 @@ impl Restored {
                 "authentication is required, and a backup has no keys: copy the server's \
                  'security' directory into {path}, or run `dfs-server secure --data {path}`"
             );
+            println!("repeat every revocation that is newer than both the backup and that copy");
         }
         Ok(is_intact)
     }
