@@ -81,7 +81,9 @@ fn changes_under_lost_locks(option: &'static str) {
                 assert_eq!(again, Err(Some(EIO)), "{change} after the loss");
             }
             assert_eq!(fs::read_to_string(b.at(&name)).unwrap(), expected, "{name}");
+            let next = (expected == "new").then(|| sys::open(&a.at(&name), O_RDWR).unwrap());
             drop(file);
+            next.into_iter().for_each(|file| file.write_all_at(b"x", 1).unwrap());
             fs::write(a.at(&name), "later").unwrap();
             assert_eq!(fs::read_to_string(b.at(&name)).unwrap(), "later", "{name}");
         }
@@ -122,7 +124,7 @@ fn regression_mapped_store_under_a_lost_lock_is_not_saved_after_its_release() {
             let mut mapping = Mapping::new(&file, 3, Sharing::Shared, false).unwrap();
             mapping.put(0, b"x");
             drop(lost);
-            // This waits for the release.
+            // This waits until the mount knows of the close.
             fs::rename(a.at("f"), a.at("g")).unwrap();
             assert_eq!(mapping.sync().unwrap_err().raw_os_error(), Some(EIO));
             drop((mapping, file));

@@ -44,6 +44,8 @@ struct Locks {
     held: ByOwner,
     /// Locks that were lost, and that their owners have not released yet.
     lost: ByOwner,
+    /// Owners in `lost` that have closed the file. Their mapped stores may still arrive.
+    closing: BTreeSet<(Ino, u64)>,
     /// Owners that may hold further locks, because a request was interrupted while the server was
     /// unreachable, or would convert a flock.
     doubtful: BTreeSet<(Ino, u64, Kind)>,
@@ -111,7 +113,22 @@ impl HeldLocks {
         }
         self.release(HELD, &mut all.held, ino, lock);
         self.release(LOST, &mut all.lost, ino, lock);
+        all.closing.remove(&(ino, lock.owner));
         self.released.notify_waiters();
+    }
+
+    /// Records that an owner no longer relies on its lost locks, ahead of their removal.
+    pub(crate) fn begin_close(&self, ino: Ino, owner: u64) {
+        let mut all = self.all();
+        if all.lost.contains_key(&(ino, owner)) {
+            all.closing.insert((ino, owner));
+            self.released.notify_waiters();
+        }
+    }
+
+    /// Whether an owner of lost locks is closing the file.
+    pub(crate) fn is_closing(&self, ino: Ino) -> bool {
+        self.all().closing.iter().any(|(of, _)| *of == ino)
     }
 
     fn release(&self, list: handover::Kind, all: &mut ByOwner, ino: Ino, lock: &RecordLock) {
@@ -140,7 +157,7 @@ impl HeldLocks {
     pub(crate) fn lost_exclusive(&self) -> Vec<Ino> {
         let all = self.all();
         let lost = all.lost.iter().filter(|(_, ranges)| ranges.iter().any(|it| it.exclusive));
-        lost.map(|((ino, _), _)| *ino).collect()
+        lost.filter(|(owner, _)| !all.closing.contains(owner)).map(|((ino, _), _)| *ino).collect()
     }
 
     /// Whether the owner has lost a lock on the inode, and has not released it.
@@ -195,7 +212,7 @@ impl HeldLocks {
     /// All locks of an inode were lost.
     pub fn forget(&self, ino: Ino) {
         self.table.record_loss(Some(ino), Loss::Everything);
-        let Locks { held, lost, doubtful } = &mut *self.all();
+        let Locks { held, lost, doubtful, .. } = &mut *self.all();
         for (key, ranges) in held.extract_if((ino, 0)..=(ino, u64::MAX), |_, _| true) {
             let lost = lost.entry(key).or_default();
             lost.extend(ranges);

@@ -92,10 +92,10 @@ pub(crate) async fn admit_at(
     handle: &Handle,
     at: WritePosition,
 ) -> Result<()> {
-    match at {
-        WritePosition::Pages(_) => check(services, &[Subject::Inode(handle.file.ino)]),
-        _ => admit_write(services, handle).await,
-    }
+    let WritePosition::Pages(_) = at else { return admit_write(services, handle).await };
+    let ino = handle.file.ino;
+    check(services, &[Subject::Inode(ino)])?;
+    if services.client.locks.is_closing(ino) { Err(refusal(services, ino)) } else { Ok(()) }
 }
 
 /// Has the kernel write mapped stores back while a lost lock of this owner still refuses them.

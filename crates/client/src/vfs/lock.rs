@@ -156,6 +156,8 @@ impl Vfs {
     pub async fn release_locks(&self, ino: Ino, owner: u64) -> Result<()> {
         let (kind, start, end) = (Kind::Any, 0, u64::MAX);
         let all = RecordLock { owner, kind, pid: 0, exclusive: false, start, end };
+        // A write that waits for this release has locked a page that the release must drop.
+        self.client.locks.begin_close(ino, owner);
         self.unlock(&Credentials::root(), ino, &all).await
     }
 
