@@ -341,7 +341,11 @@ impl StoreRegistry {
             let mut others = self.members.keys().filter(|other| **other != info.address);
             let is_cut_off = self.count() > 2 && others.all(|it| info.unreachable.contains(it));
             let is_fit = info.condition() == StoreCondition::Healthy && !is_cut_off;
-            let is_leaving = info.draining || member.stays_impaired(now);
+            // A stopped store stays impaired for a moment before it counts as absent.
+            let is_planned = info.condition() == StoreCondition::Unresponsive
+                && self.maintenance.explains([&info.address])
+                && !self.has_failure;
+            let is_leaving = info.draining || member.stays_impaired(now) && !is_planned;
             Store { weight: if is_fit { info.weight } else { 0 }, is_leaving, ..store_from(&info) }
         };
         self.infos().into_iter().zip(self.members.values()).map(store).collect()

@@ -154,3 +154,17 @@ fn regression_store_is_awaited_while_its_registration_makes_progress() {
     assert!(registry.awaits_registration(seconds(130)) && !registry.is_down("a"));
     assert!(!registry.awaits_registration(seconds(131)));
 }
+
+#[test]
+fn regression_store_in_maintenance_is_not_replaced_just_before_it_times_out() {
+    let mut registry = three_stores();
+    registry.maintenance = Maintenance::parse("a 1");
+    registry.record_heartbeat(reporting("c", StoreCondition::Healthy), seconds(30));
+    registry.mark_unresponsive(&[], "", seconds(30));
+    let leaving = |registry: &StoreRegistry| {
+        Vec::from_iter(registry.stores_for_repair(seconds(31)).iter().map(|it| it.is_leaving))
+    };
+    assert_eq!(leaving(&registry), [false, true, false]);
+    registry.has_failure = true;
+    assert_eq!(leaving(&registry), [true, true, false]);
+}
