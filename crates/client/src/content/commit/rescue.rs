@@ -3,7 +3,7 @@
 //!
 //! Unsaved bytes leave the cache only after the server or the recovery area has them.
 
-use super::{CORRUPT, Committer};
+use super::{CORRUPT, Committer, sqlite_journal};
 use crate::cache::{Unsaved, WorkingFile};
 use crate::config::RdwrLease;
 use crate::content::commit::sender::CommitSender;
@@ -147,7 +147,11 @@ impl Rescuer {
                 }
                 (base_ver.max(state.own_version), state.origin.uid)
             };
-            match self.services.remote.request_rescue(file.ino, base_ver, fence).await {
+            let request = async {
+                Box::pin(self.save_journal_of(file)).await?;
+                self.services.remote.request_rescue(file.ino, base_ver, fence).await
+            };
+            match request.await {
                 Ok((held, _)) => {
                     if let Err(error) = self.services.leases.record_owner(file, uid, held) {
                         tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot record the new lease");
@@ -178,6 +182,16 @@ impl Rescuer {
                 }
             }
         }
+    }
+
+    /// Fails with `Fenced` if the file is a database whose journal cannot be saved.
+    async fn save_journal_of(&self, file: &File) -> Result<()> {
+        if sqlite_journal::save(&self.committer, &self.recovered, file).await? {
+            return Ok(());
+        }
+        let reason = "the write lease was lost, and the file's journal could not be saved";
+        file.lock().loss_reason = reason.into();
+        Err(FsError::new(Code::Fenced, reason))
     }
 
     /// Moves the unsaved bytes to the recovery area and switches to the newest version. While the
