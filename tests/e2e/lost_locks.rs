@@ -1,13 +1,14 @@
 //! Programs whose record locks another client takes while their mount is cut off.
 
 use crate::history::sh;
+use dfs_client::recovered::RecoveryArea;
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::relay::Relay;
 use dfs_tests::restarts::Keeper;
 use dfs_tests::{sys, wait, world};
 use nix::libc::{EIO, O_RDWR};
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 use std::{io, thread};
@@ -188,6 +189,12 @@ fn regression_loss_of_a_lock_does_not_end_a_later_lock_on_its_file() {
         let file = locked(&a.at("f"));
         let save = || file.write_all_at(b"x", 0).and_then(|()| file.sync_all()).unwrap();
         save();
+        for weaken in [File::unlock, File::lock_shared] {
+            weaken(&file).unwrap();
+            assert_eq!(file.write_all_at(b"y", 0).unwrap_err().raw_os_error(), Some(EIO));
+        }
+        file.lock().unwrap();
+        save();
         drop(lost);
         Keeper::of(&a).kill();
         save();
@@ -195,4 +202,45 @@ fn regression_loss_of_a_lock_does_not_end_a_later_lock_on_its_file() {
         save();
         assert!(File::open(b.at("f")).unwrap().try_lock().is_err());
     });
+}
+
+#[test]
+fn regression_unsaved_pages_of_a_database_are_saved_only_after_its_journal() {
+    for crashes in [false, true] {
+        world::run(LIMIT, move |w| {
+            let server = w.server_builder().short_session().start();
+            let relay = Relay::to(server.address());
+            let builder = w.mount_builder(&server, "a").source(relay.address().to_string());
+            let (a, b) = (builder.option("restart").start(), w.mount(&server, "b"));
+            let names = ["saved", "saved-journal", "refused", "refused-journal"];
+            let files = names.map(|name| {
+                fs::write(a.at(name), "").unwrap();
+                let file = sys::open(&a.at(name), O_RDWR).unwrap();
+                if !name.ends_with("-journal") {
+                    file.lock().unwrap();
+                }
+                file.write_all_at(&[1; 512], 0).and_then(|()| file.sync_all()).unwrap();
+                file
+            });
+            files.iter().for_each(|file| file.write_all_at(&[2; 512], 0).unwrap());
+            relay.cut();
+            for name in ["saved", "refused"] {
+                locked(&b.at(name)).unlock().unwrap();
+            }
+            // The server refuses the journal after any change of its database.
+            fs::set_permissions(b.at("refused"), Permissions::from_mode(0o600)).unwrap();
+            if crashes {
+                Keeper::of(&a).kill();
+            }
+            relay.silence();
+            let first_byte = |name| fs::read(b.at(name)).unwrap()[0];
+            wait::until_true(LIMIT, "the pages are saved", || first_byte("saved") == 2);
+            assert_eq!(first_byte("saved-journal"), 2);
+            drop(files);
+            sys::open(&a.at("refused"), O_RDWR).unwrap().sync_all().unwrap();
+            assert_eq!(names.map(first_byte), [2, 2, 1, 1]);
+            let recovered = RecoveryArea::of(&a.cache().join("recovered"));
+            wait::until_true(LIMIT, "both are in the recovery area", || recovered.count() == 2);
+        });
+    }
 }

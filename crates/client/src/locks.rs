@@ -160,6 +160,14 @@ impl HeldLocks {
         lost.filter(|(owner, _)| !all.closing.contains(owner)).map(|((ino, _), _)| *ino).collect()
     }
 
+    /// Whether the owner's locks let it write despite the lost exclusive locks on the inode.
+    pub(crate) fn supersedes_lost(&self, ino: Ino, owner: u64) -> bool {
+        let all = self.all();
+        let held = all.held.get(&(ino, owner)).map_or(&[][..], Vec::as_slice);
+        let mut lost = all.lost.range((ino, 0)..=(ino, u64::MAX)).flat_map(|(_, ranges)| ranges);
+        lost.all(|lost| !lost.exclusive || held.iter().any(|held| held.supersedes(lost)))
+    }
+
     /// Whether the owner has lost a lock on the inode, and has not released it.
     pub(crate) fn has_lost(&self, ino: Ino, lock: &RecordLock) -> bool {
         self.all().lost.contains_key(&(ino, lock.owner))
@@ -233,6 +241,12 @@ impl HeldLocks {
 }
 
 impl HeldRange {
+    /// The process that has lost a range must lock all of it again. Others do not rely on it.
+    fn supersedes(&self, lost: &HeldRange) -> bool {
+        let covers = self.range.start <= lost.range.start && lost.range.end <= self.range.end;
+        self.exclusive && self.kind.meets(lost.kind) && (covers || self.pid != lost.pid)
+    }
+
     fn claim(&self, ino: Ino, owner: u64) -> v1::ReclaimLock {
         v1::ReclaimLock {
             ino: ino.0,
@@ -290,6 +304,27 @@ mod tests {
         locks.remove(Ino(2), &lock(0, i64::MAX as u64, true));
         assert!(!locks.any(Ino(2), &lock(0, 9, true)));
         assert_eq!(locks.forget_all(), []);
+    }
+
+    #[test]
+    fn lost_lock_is_superseded_only_by_an_exclusive_lock_of_its_kind_while_that_is_held() {
+        let locks = HeldLocks::default();
+        locks.add(Ino(2), &lock(0, 9, true), false);
+        locks.forget(Ino(2));
+        let same = RecordLock { owner: 8, kind: Kind::OpenFile, ..lock(0, 9, true) };
+        for (new, expected) in [
+            (same, true),
+            (RecordLock { exclusive: false, ..same }, false),
+            (RecordLock { kind: Kind::Flock, ..same }, false),
+            (RecordLock { start: 1, ..same }, false),
+            (RecordLock { end: 8, ..same }, false),
+            (RecordLock { start: 10, end: 19, pid: 2, ..same }, true),
+        ] {
+            locks.add(Ino(2), &new, false);
+            assert_eq!(locks.supersedes_lost(Ino(2), 8), expected, "{new:?}");
+            locks.remove(Ino(2), &new);
+            assert!(!locks.supersedes_lost(Ino(2), 8));
+        }
     }
 
     #[test]

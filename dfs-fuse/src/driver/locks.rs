@@ -212,11 +212,9 @@ pub fn set(
             Some(kind) => kind,
             None => lock_call::kind(tid).await,
         };
-        vfs.setlk(&creds.without_path_check().await?, ino, &request.record(kind)?, unlock, wait)
-            .await?;
-        if !unlock {
-            vfs.locked_through(fh);
-        }
+        let lock = request.record(kind)?;
+        vfs.setlk(&creds.without_path_check().await?, ino, &lock, unlock, wait).await?;
+        vfs.locked_through(fh, &lock);
         Ok(())
     };
     call.serve(reply, work, |reply, ()| reply.ok());

@@ -16,7 +16,6 @@ use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The longest wait for the release of a lock, which the kernel reports after close(2) has returned.
@@ -29,6 +28,8 @@ type Place = (Ino, Name);
 pub(crate) enum Subject {
     /// A file that it truncates or writes.
     Inode(Ino),
+    /// Likewise, through a handle with which this owner has acquired an exclusive lock.
+    Locked(Ino, u64),
     /// A name that it removes, moves or replaces.
     Name(Place),
     /// A name that it opens for writing. The locked file itself may be opened, to lock it again.
@@ -54,7 +55,10 @@ pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
         let locked = place_of(services, ino);
         let is_covered = |subject: &Subject| match (subject, &locked) {
             (Subject::Inode(other), _) if *other == ino => true,
-            (Subject::Inode(other), Some(it)) => {
+            (Subject::Locked(other, owner), _) if *other == ino => {
+                !services.client.locks.supersedes_lost(ino, *owner)
+            }
+            (Subject::Inode(other) | Subject::Locked(other, _), Some(it)) => {
                 place_of(services, *other).is_some_and(|place| is_same_database(&place, it))
             }
             (Subject::Name(place), Some(it)) => place == it || is_same_database(place, it),
@@ -77,13 +81,13 @@ pub(crate) async fn admit(services: &Services, subjects: &[Subject]) -> Result<(
 
 /// Like [`check`], at the start of a change through a handle. A later loss fails the handle itself.
 pub(crate) fn check_write(services: &Services, handle: &Handle) -> Result<()> {
-    check(services, subject_of(handle).as_slice())
+    check(services, &[subject_of(handle)])
 }
 
 /// Like [`admit`], for a change through a handle.
 pub(crate) async fn admit_write(services: &Services, handle: &Handle) -> Result<()> {
     handle.check()?;
-    admit(services, subject_of(handle).as_slice()).await
+    admit(services, &[subject_of(handle)]).await
 }
 
 /// Like [`admit_write`]. A mapped page has the stores of all programs, whichever handle writes it.
@@ -108,8 +112,9 @@ pub(crate) async fn refuse_stores(services: &Services, ino: Ino, lock: &RecordLo
     }
 }
 
-fn subject_of(handle: &Handle) -> Option<Subject> {
-    (!handle.has_locked.load(Ordering::Relaxed)).then_some(Subject::Inode(handle.file.ino))
+fn subject_of(handle: &Handle) -> Subject {
+    let (ino, owner) = (handle.file.ino, *handle.lock_owner.lock());
+    owner.map_or(Subject::Inode(ino), |owner| Subject::Locked(ino, owner))
 }
 
 /// Like [`admit`], and returns a guard that repeats the check unless the mount has no locks.
@@ -151,7 +156,7 @@ pub(crate) fn may_rely_on_lock(services: &Services, dir: Ino, name: &Name) -> bo
 fn locked_files(services: &Services, subject: &Subject) -> Vec<Ino> {
     let present = |target| if let Target::Present(ino) = target { Some(ino) } else { None };
     let mut files = match subject {
-        Subject::Inode(ino) => vec![*ino],
+        Subject::Inode(ino) | Subject::Locked(ino, _) => vec![*ino],
         Subject::Name((dir, name)) | Subject::Opened((dir, name)) => {
             cached_targets(services, *dir, name).flatten().filter_map(present).collect()
         }

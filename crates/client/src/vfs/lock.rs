@@ -13,7 +13,6 @@ use dfs_core::access::Credentials;
 use dfs_core::lock::Kind;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
-use std::sync::atomic::Ordering;
 
 /// The byte of `NAME-shm` that is locked by all who map it (`UNIX_SHM_DMS` in SQLite's
 /// `os_unix.c`).
@@ -35,11 +34,13 @@ impl Vfs {
         self.content.may_lock(fh)
     }
 
-    /// Records that a lock was granted through `fh`. It can then write although another handle of
-    /// the file still relies on a lost lock.
-    pub fn locked_through(&self, fh: u64) {
-        if let Ok(handle) = self.content.services.files.handles.get(fh) {
-            handle.has_locked.store(true, Ordering::Relaxed);
+    /// Records that a lock was granted through `fh`. Under an exclusive one, it can write although
+    /// another handle of the file still relies on a lost lock.
+    pub fn locked_through(&self, fh: u64, lock: &RecordLock) {
+        if lock.exclusive
+            && let Ok(handle) = self.content.services.files.handles.get(fh)
+        {
+            *handle.lock_owner.lock() = Some(lock.owner);
         }
     }
 

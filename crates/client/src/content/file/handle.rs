@@ -69,8 +69,8 @@ pub(crate) struct Handle {
     pub(crate) read_ahead: OnceLock<Reservation>,
     /// It is from an earlier daemon, and its file, version or locks are gone.
     pub(crate) is_stale: AtomicBool,
-    /// A record lock was granted through it, so its program does not rely on an earlier one.
-    pub(crate) has_locked: AtomicBool,
+    /// The owner of the last exclusive record lock that was granted through it.
+    pub(crate) lock_owner: Mutex<Option<u64>>,
     /// Set if it can write, also if it does so in strict mode.
     pub(crate) base: OnceLock<Arc<Base>>,
     /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
@@ -105,7 +105,7 @@ impl Handle {
         let recent = RecentReads { reported: state.failures, ..RecentReads::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
-        let (is_stale, has_locked, base) = Default::default();
+        let (is_stale, lock_owner, base) = Default::default();
         Handle {
             file,
             flags,
@@ -114,7 +114,7 @@ impl Handle {
             snapshot,
             read_ahead,
             is_stale,
-            has_locked,
+            lock_owner,
             base,
             born,
             recent,

@@ -41,6 +41,7 @@ fn regression_changes_beyond_the_message_limit_are_committed_in_parts() {
         let store = rig.fake.lock();
         let parts: Vec<_> = store.commits.iter().map(|c| (c.extents.len(), c.release)).collect();
         assert_eq!(parts, [(10, false), (10, false), (5, true)]);
+        assert!(store.commits.iter().map(|c| c.is_partial).eq([true, true, false]));
         assert_eq!(store.commits[0].set, store.commits[2].set, "the mtime is that of the write");
         assert_eq!(store.bytes(7), b"\0x".repeat(25));
     });

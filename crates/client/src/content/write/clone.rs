@@ -67,6 +67,7 @@ impl Writer {
                 self.write(dst, WritePosition::Offset(dst_off), &bytes, kill_suid).await? as u64
             );
         }
+        lost_locks::admit_write(&self.services, &to).await?;
         match self.committer.commit(&from.file).await {
             // The caller then falls back to reading and writing.
             Err(error) if lacks_room(&error) => return Err(Code::NotSupported.into()),
@@ -79,7 +80,7 @@ impl Writer {
             let _gate = to.file.gate.write().await;
             let held = to.file.lock().machine.writable();
             let (Some(held), false) = (held, to.file.lock().has_work()) else { continue };
-            lost_locks::admit_write(&self.services, &to).await?;
+            lost_locks::check_write(&self.services, &to)?;
             to.check_write(WritePosition::Offset(dst_off))?;
             return self.clone_under(&from.file, &to, held, copy).await.map(|()| len);
         }
