@@ -19,10 +19,7 @@ const SCARCE_BYTES: u64 = 32 << 20;
 pub(super) fn shrink(store: &SqliteStore, at_least: u64) -> Result<()> {
     let failed = |e| store.write_failed("return free space", &e);
     let writer = || store.writer.lock();
-    let number = |name| {
-        let value = writer().conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
-        value.map(i64::unsigned_abs).map_err(failed)
-    };
+    let number = |name| writer().number(name).map_err(failed);
     let (page, free) = (number("page_size")?, number("freelist_count")?);
     if free * page < at_least {
         return Ok(());

@@ -10,7 +10,7 @@ use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, errno};
 use rusqlite::{Connection, ffi, params};
 use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -29,12 +29,14 @@ impl Writer {
         Writer { conn, durability: Durability::Strict, file }
     }
 
+    /// The value of a numeric pragma.
+    pub(super) fn number(&self, pragma: &str) -> rusqlite::Result<u64> {
+        self.conn.pragma_query_value(None, pragma, |row| row.get(0)).map(i64::unsigned_abs)
+    }
+
     /// The size of the database once its log is checkpointed.
     fn size(&self) -> Result<u64> {
-        let number = |name| {
-            let value = self.conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
-            value.map(i64::unsigned_abs).map_err(|e| failed("measure the database", &e))
-        };
+        let number = |name| self.number(name).map_err(|e| failed("measure the database", &e));
         Ok(number("page_count")? * number("page_size")?)
     }
 
@@ -42,7 +44,7 @@ impl Writer {
     /// never be emptied, and so nothing could be deleted any more.
     fn allocate_from(&self, old_size: u64) -> Result<()> {
         let growth @ 1.. = self.size()?.saturating_sub(old_size) else { return Ok(()) };
-        match fallocate(&self.file, FallocateFlags::KEEP_SIZE, old_size, growth) {
+        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::KEEP_SIZE, old_size, growth)) {
             Err(Errno::NOSPC | Errno::DQUOT) => {
                 Err(FsError::new(Code::NoSpace, "metadata store: cannot grow: the disk is full"))
             }
