@@ -197,6 +197,16 @@ fn regression_later_part_of_rescued_data_is_not_committed_under_a_record_lock_of
     lock_after_a_rescue(true);
 }
 
+/// Commits an unrelated file, and repeats the request with another fence.
+async fn replay_commit_with(client: &mut Client, other_fence: u64) {
+    let Grant { id: grant, fence, .. } = client.create("unrelated").await.grant.unwrap();
+    let ino = client.lookup("unrelated").await.attr.unwrap().ino;
+    let commit = client.ask(CommitReq { ino, grant, fence, size: 1, ..Default::default() });
+    for fence in [fence, other_fence] {
+        assert_eq!(client.send(CommitReq { fence, ..commit.clone() }.into()).await.unwrap(), None);
+    }
+}
+
 fn lock_after_a_rescue(has_first_part: bool) {
     run_within(LIMIT, async {
         let dir = tempfile::tempdir().unwrap();
@@ -208,6 +218,7 @@ fn lock_after_a_rescue(has_first_part: bool) {
             let part = CommitReq { ino, grant, fence, size: 1, ..Default::default() };
             assert_eq!(a.ask_code(CommitReq { is_partial: true, ..part }).await, None);
         }
+        replay_commit_with(&mut a, fence).await;
         let base_ver = a.lookup("f").await.attr.unwrap().content_ver;
         let rescue = RescueReq { caller: None, ino, base_ver, fence: 1 };
         assert_eq!(b.ask_code(LockReq { ino, ..Default::default() }).await, None);

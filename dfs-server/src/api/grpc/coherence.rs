@@ -158,6 +158,7 @@ impl Services {
             }
         };
         let commit = MountCommit { grant, change, upload: req.upload_ver, release: req.release };
+        let sid = caller.sid;
         let (applied, roomy) = match req.pack_crc {
             None => self.server.writer.commit(&caller, commit).await?,
             Some(_) => {
@@ -168,7 +169,7 @@ impl Services {
             }
         };
         if !req.is_partial {
-            self.server.leases.saved(grant.fence);
+            self.server.leases.saved(sid, grant);
         }
         Ok(commit_rep(&applied, roomy))
     }

@@ -17,7 +17,9 @@ use dfs_core::callback::Key;
 use dfs_core::grant::{self, Grant, Mode};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::Range;
-use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, RequestId, Result, limits, token};
+use dfs_core::{
+    BootTime, Code, Fence, FsError, GrantId, Ino, RequestId, Result, SessionId, limits, token,
+};
 use dfs_proto::convert::{ino_from, range_to};
 use dfs_proto::v1;
 use std::sync::Arc;
@@ -294,8 +296,12 @@ impl Leases {
     }
 
     /// Records that all data under a lease is committed, which ends the checks of a rescue.
-    pub(crate) fn saved(&self, fence: Fence) {
-        self.state.lock().rescued.remove(&fence);
+    pub(crate) fn saved(&self, sid: SessionId, guard: Guard) {
+        let mut machines = self.state.lock();
+        // A replayed request succeeds whichever grant it names.
+        if machines.has_grant(sid, guard) {
+            machines.rescued.remove(&guard.fence);
+        }
     }
 
     /// A grant with the size that quotas leave its file. That is only a hint; the commit decides.
