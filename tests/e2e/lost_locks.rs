@@ -227,8 +227,8 @@ fn regression_unsaved_pages_of_a_database_are_saved_only_after_its_journal() {
             for name in ["saved", "refused"] {
                 locked(&b.at(name)).unlock().unwrap();
             }
-            // The server refuses the journal after any change of its database.
-            fs::set_permissions(b.at("refused"), Permissions::from_mode(0o600)).unwrap();
+            fs::set_permissions(b.at("saved"), Permissions::from_mode(0o600)).unwrap();
+            fs::write(b.at("refused-journal"), [3]).unwrap();
             if crashes {
                 Keeper::of(&a).kill();
             }
@@ -238,9 +238,40 @@ fn regression_unsaved_pages_of_a_database_are_saved_only_after_its_journal() {
             assert_eq!(first_byte("saved-journal"), 2);
             drop(files);
             sys::open(&a.at("refused"), O_RDWR).unwrap().sync_all().unwrap();
-            assert_eq!(names.map(first_byte), [2, 2, 1, 1]);
+            assert_eq!(names.map(first_byte), [2, 2, 1, 3]);
             let recovered = RecoveryArea::of(&a.cache().join("recovered"));
             wait::until_true(LIMIT, "both are in the recovery area", || recovered.count() == 2);
         });
     }
+}
+
+#[test]
+fn regression_transaction_under_a_kept_or_new_lock_can_empty_its_journal_after_an_outage() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").source(relay.address().to_string());
+        let (a, b) = (builder.start(), w.mount(&server, "b"));
+        sh(w, &server, "touch a/kept a/lost a/kept-journal a/lost-journal");
+        let written = |name| {
+            let file = sys::open(&a.at(name), O_RDWR).unwrap();
+            file.write_all_at(b"undo", 0).and_then(|()| file.sync_all()).unwrap();
+            file
+        };
+        let (kept, lost) = (File::open(a.at("kept")).unwrap(), locked(&a.at("lost")));
+        kept.lock_shared().unwrap();
+        let (kept_journal, _lease) = (written("kept-journal"), written("lost-journal"));
+        relay.cut();
+        locked(&b.at("lost")).write_all_at(b"other", 0).unwrap();
+        let reader = File::open(b.at("kept")).unwrap();
+        reader.lock_shared().unwrap();
+        relay.silence();
+        wait::until_true(LIMIT, "the loss is reported", || lost.sync_all().is_err());
+        drop(lost);
+        let (database, new_journal) = (locked(&a.at("lost")), written("lost-journal"));
+        database.write_all_at(b"later", 0).and_then(|()| database.lock_shared()).unwrap();
+        let empty = |file: File| file.set_len(0).and_then(|()| file.sync_all()).is_ok();
+        assert_eq!([kept_journal, new_journal].map(empty), [true, true]);
+        sh(w, &server, "test $(cat b/lost b/kept-journal b/lost-journal) = later");
+    });
 }

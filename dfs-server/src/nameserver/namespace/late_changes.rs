@@ -2,6 +2,7 @@
 //! of another client (`docs/internals/design/delegated-directories.md`).
 
 use crate::nameserver::Caller;
+use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{Op, Precondition};
 use crate::nameserver::state::State;
 use crate::nameserver::state::absences::is_newer;
@@ -93,17 +94,20 @@ fn check_by_time<T>(
     checked
 }
 
-/// Records a change that has passed its checks. `created` is its preallocated inode, if any.
+/// Records a change that has passed its checks.
 pub(super) fn record(
     state: &State,
     sid: SessionId,
     intents: &[(IntentKey, Hold)],
-    created: Option<Ino>,
+    mutation: &Mutation,
 ) {
+    let created = mutation.drawn.map(|(ino, _)| ino);
     let (now, mut machines) = (state.clock.now(), state.lock());
     machines.absences.changed(now, sid, targets(intents));
-    let (author, seq) = machines.author_now(sid);
-    targets(intents).chain(created).for_each(|ino| machines.authors.changed(ino, author, seq));
+    if !mutation.op.only_sets_attributes() {
+        let (author, seq) = machines.author_now(sid);
+        targets(intents).chain(created).for_each(|ino| machines.authors.changed(ino, author, seq));
+    }
     if let Some(ino) = created.filter(|_| machines.absences.has_just_returned(now, sid)) {
         machines.absences.touch(sid, ino, Timestamp::default());
     }

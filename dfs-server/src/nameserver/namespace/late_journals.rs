@@ -24,22 +24,28 @@ pub(super) fn is_suspect(state: &State, caller: &Caller, guard: &Guard) -> bool 
 }
 
 /// Fails with `Fenced` if a lease is for the journal of a database that others have locked, or
-/// have changed since it was granted.
+/// have written since it was granted, unless the caller has kept or regained the database.
 pub(crate) async fn check(
     state: &State,
     access: &Arc<Access>,
     caller: &Caller,
-    Guard { ino, fence, .. }: Guard,
+    guard @ Guard { ino, fence, .. }: Guard,
 ) -> Result<()> {
     access.prepare_name_index().await;
     let Some(database) = database_of(state, caller, ino)? else { return Ok(()) };
     let journal = resolve::attr(&*state.store, ino)?;
     let (machines, sid) = (state.inspect(), caller.sid);
-    if machines.locks_on(database.ino).any(|lock| lock.exclusive && lock.owner.session == sid) {
-        return Ok(());
-    }
     let (author, now) = machines.author_now(sid);
     let first = machines.rescued.get(&fence).copied().unwrap_or(fence);
+    let has_lost_nothing = first == fence
+        && machines.has_grant(sid, guard)
+        && !machines.sessions.lost(sid).any(|item| item == LostItem::Locks { ino: database.ino });
+    // A transaction closes its emptied journal under a shared lock. A refusal would undo it.
+    let has_written = machines.authors.is_last(database.ino, author, first);
+    let mut own = machines.locks_on(database.ino).filter(|lock| lock.owner.session == sid);
+    if has_lost_nothing || own.any(|lock| lock.exclusive || has_written) {
+        return Ok(());
+    }
     let is_changed = machines.authors.has_other(database.ino, author, first, now);
     let is_changed = is_changed.unwrap_or_else(|| is_changed_later(&database, &journal));
     require!(!is_changed, Fenced, "the database of inode {ino} has changed");

@@ -220,7 +220,7 @@ impl Mutator {
             drop(running);
             return self.coherence.readmit(&unnoticed).await.map(|()| None);
         }
-        late_changes::record(state, sid, &intents, mutation.drawn.map(|(ino, _)| ino));
+        late_changes::record(state, sid, &intents, mutation);
         let rule = self.quota_rule(caller, mutation, &intents)?;
         let before = self.access_in_views(&items)?;
         let applied = self.apply(caller, mutation, rule, running, items).await?;

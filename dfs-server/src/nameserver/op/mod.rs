@@ -181,6 +181,10 @@ pub trait Op: Send + Sync {
     fn is_large(&self) -> bool {
         false
     }
+    /// Whether it changes neither content nor names.
+    fn only_sets_attributes(&self) -> bool {
+        false
+    }
     /// Whether it sets the owner or the group of an inode.
     fn sets_owner(&self) -> bool {
         false

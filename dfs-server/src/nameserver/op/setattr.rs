@@ -27,6 +27,10 @@ pub struct SetAttributes {
 impl Op for SetAttributes {
     constants!(verb = "setattr", grows = false);
 
+    fn only_sets_attributes(&self) -> bool {
+        true
+    }
+
     fn sets_owner(&self) -> bool {
         self.set.uid.is_some() || self.set.gid.is_some()
     }

@@ -67,6 +67,10 @@ impl SetXattr {
 impl Op for SetXattr {
     constants!(verb = "setxattr");
 
+    fn only_sets_attributes(&self) -> bool {
+        true
+    }
+
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())
     }
@@ -103,6 +107,10 @@ pub struct RemoveXattr {
 
 impl Op for RemoveXattr {
     constants!(verb = "removexattr", grows = false);
+
+    fn only_sets_attributes(&self) -> bool {
+        true
+    }
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())

@@ -1,4 +1,4 @@
-//! Which clients have recently changed each inode. Does no I/O.
+//! Which clients have recently changed the content or names of each inode. Does no I/O.
 
 use dfs_core::{Fence, Ino, Seq};
 use lru::LruCache;
@@ -56,6 +56,11 @@ impl Authors {
         self.records.get_or_insert_mut(ino, || new)
     }
 
+    /// Whether the last change of the inode is known to be mine, and later than `fence`.
+    pub(crate) fn is_last(&self, ino: Ino, me: Author, fence: Fence) -> bool {
+        self.records.peek(&ino).is_some_and(|it| it.author == me && it.own.0 >= fence.0.max(1))
+    }
+
     /// Whether another client has changed the inode since `fence` was issued, if that is known.
     pub(crate) fn has_other(&self, ino: Ino, me: Author, fence: Fence, now: Seq) -> Option<bool> {
         // A restored server can be behind the one that has issued the fence.
@@ -91,6 +96,10 @@ mod tests {
             all.rescued(FILE, A);
             assert_eq!([5, 40, 200].map(|fence| has_other(&all, fence)), [Some(true); 3]);
             assert_eq!(has_other(&all, 41), Some(false));
+            assert_eq!(
+                [now, now + 1].map(|at| all.is_last(FILE, A, Fence(at))),
+                [author == A, false]
+            );
         }
     }
 
