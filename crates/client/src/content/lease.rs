@@ -209,7 +209,13 @@ impl LeaseManager {
 
     /// Records the writer and the fence for the journal.
     pub(crate) fn record_owner(&self, file: &File, uid: u32, held: HeldLease) -> Result<()> {
-        let path = self.client.metadata.last_path(file.ino);
+        let mut path = self.client.metadata.last_path(file.ino);
+        // Only an earlier daemon may have known the path.
+        if !path.starts_with(b"/")
+            && let Some(work) = file.view().working.unsaved()
+        {
+            path = work.header.owner.path;
+        }
         file.view().working.set_owner(Owner { fence: held.fence, path, uid })
     }
 

@@ -209,6 +209,21 @@ fn recovered_work_is_committed_if_the_base_is_unchanged() {
 }
 
 #[test]
+fn regression_recovered_work_keeps_its_path_under_the_new_lease() {
+    run(async {
+        let before = |dir: &Path, fake: &fake::Fake| {
+            fake.lock().put(7, b"0123456789");
+            unsaved_work(dir, fake.lock().attr(7).content_ver);
+            fake.lock().slow_commits = true;
+        };
+        let rig = Rig::build(|_| {}, before).await;
+        rig.until("the commit is sent", |rig| !rig.fake.lock().commits.is_empty()).await;
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
+        assert_eq!(file.view().working.unsaved().unwrap().header.owner.path, b"x");
+    });
+}
+
+#[test]
 fn recovered_work_goes_to_the_recovery_area_if_the_base_changed() {
     run(async {
         let rig = after_work(Some(b"newer")).await;
