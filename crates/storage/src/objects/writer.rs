@@ -67,7 +67,8 @@ impl Writer {
         let reserve = store.inner.options.reserve;
         if available < len.saturating_add(reserve) && !store.is_admitted(name, len) {
             let text = format!(
-                "object {} of {len} bytes: {available} are available, {reserve} are reserved",
+                "no space left for object {} of {len} bytes: {available} are available, \
+                 {reserve} are reserved",
                 name::text(name)
             );
             return Err(FsError::new(Code::NoSpace, text));
