@@ -227,7 +227,9 @@ fn regression_unsaved_pages_of_a_database_are_saved_only_after_its_journal() {
             for name in ["saved", "refused"] {
                 locked(&b.at(name)).unlock().unwrap();
             }
+            // Neither new attributes nor an unused lease are a conflict.
             fs::set_permissions(b.at("saved"), Permissions::from_mode(0o600)).unwrap();
+            File::options().write(true).open(b.at("saved-journal")).unwrap();
             fs::write(b.at("refused-journal"), [3]).unwrap();
             if crashes {
                 Keeper::of(&a).kill();

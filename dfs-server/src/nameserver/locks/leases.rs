@@ -240,7 +240,7 @@ impl Leases {
     }
 
     /// Regrants a write lease to a session that lost it with unsaved data, provided that nothing
-    /// was committed since and no other session holds the file (K18).
+    /// was committed since and no other session keeps the file (K18).
     pub async fn rescue(
         &self,
         caller: &Caller,
@@ -259,8 +259,7 @@ impl Leases {
         if attr.content_ver != base_ver && !planted(Fault::NoBaseCheck) {
             fail!(Fenced, "inode {ino} has changed since version {base_ver}");
         }
-        let now = self.state.clock.now();
-        self.state.lock().admit(now, caller)?;
+        self.state.lock().admit(self.state.clock.now(), caller)?;
         let old = Guard { ino, grant: GrantId(old_fence.0), fence: old_fence };
         let first = self.state.inspect().rescued.get(&old_fence).copied().unwrap_or(old_fence);
         let allowed = Box::pin(late_journals::check(&self.state, &self.access, caller, old)).await;
@@ -270,6 +269,10 @@ impl Leases {
             self.end(caller, old);
         }
         allowed?;
+        if self.state.inspect().grants.holders(ino).any(|grant| grant.session != caller.sid) {
+            // A holder that has written nothing is no conflict.
+            Box::pin(self.recall_briefly(caller, LeaseRequest::before_rescue(ino))).await;
+        }
         let event = |req| {
             grant::Event::Rescue(grant::Rescue {
                 req,
@@ -280,7 +283,7 @@ impl Leases {
                 min_hold: limits::LEASE_HOLD_MIN,
             })
         };
-        let grant = self.wait_for_grant(caller, now, event).await?;
+        let grant = self.wait_for_grant(caller, self.state.clock.now(), event).await?;
         let is_base = resolve::attr(&*self.state.store, ino)?.content_ver == base_ver;
         if (is_base || planted(Fault::NoBaseCheck))
             && self.lock_check.not_locked_by_others(caller, ino).is_ok()

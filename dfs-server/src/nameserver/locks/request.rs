@@ -98,6 +98,14 @@ impl LeaseRequest {
         LeaseRequest { wait, ..LeaseRequest::new(ino, Mode::Write) }
     }
 
+    /// A brief write lease that makes the holders commit and release theirs before a rescue.
+    pub(super) fn before_rescue(ino: Ino) -> LeaseRequest {
+        LeaseRequest {
+            wait: limits::LEASE_HOLD_MIN + PUBLISH_WAIT,
+            ..LeaseRequest::for_change(ino)
+        }
+    }
+
     /// A brief read lease that makes an appender commit its writes.
     pub fn for_publish(ino: Ino) -> LeaseRequest {
         LeaseRequest { wait: PUBLISH_WAIT, passing: true, ..LeaseRequest::read(ino) }
