@@ -1,10 +1,12 @@
 //! The server process: data directory locking, format checks, shutdown and restart.
 
+use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::{shell, sys, tree, wait, world};
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -181,5 +183,31 @@ fn server_frees_the_space_of_removed_files() {
         let limit = Duration::from_secs(60);
         wait::until_true(limit, "the space of a removed file", || stored() < 10);
         w.say(format!("100 MiB are free {:.1?} after rm", removed.elapsed()));
+    });
+}
+
+#[test]
+fn regression_open_files_follow_remote_writes_after_a_server_restart() {
+    world::run(Duration::from_secs(180), |w| {
+        let server = w.server();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
+        let [read, mapped] = ["read", "mapped"].map(|name| {
+            std::fs::write(a.at(name), "old").unwrap();
+            File::open(b.at(name)).unwrap()
+        });
+        let mapping = Mapping::new(&mapped, 3, Sharing::Shared, true).unwrap();
+        let both_show = |text: &[u8; 3]| {
+            let mut bytes = [0; 3];
+            read.read_exact_at(&mut bytes, 0).unwrap();
+            &bytes == text && mapping.get(0, 3) == text
+        };
+        assert!(both_show(b"old"));
+        server.kill_and_restart();
+        for text in [b"new", b"end"] {
+            for name in ["read", "mapped"] {
+                File::options().write(true).open(a.at(name)).unwrap().write_all(text).unwrap();
+            }
+            wait::until_true(Duration::from_secs(40), "the write is visible", || both_show(text));
+        }
     });
 }

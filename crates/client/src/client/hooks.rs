@@ -59,7 +59,7 @@ pub trait ContentHooks: Send + Sync {
     /// The session lease expired: all cached state may be stale until the gate reopens.
     fn lapsed(&self);
     /// All callback promises are dropped and the gate is open: after [`lapsed`](Self::lapsed), in
-    /// the same or a new session, or at the server's request.
+    /// the same or a new session, after a server restart, or at the server's request.
     fn resumed(&self);
     /// The state to reclaim from a restarted name server.
     fn reclaim_state(&self) -> ReclaimState {

@@ -284,7 +284,11 @@ impl Client {
         let ReleasedPromises { attrs, dirs, stale } = released;
         let nothing = stale.is_empty();
         stale.attrs.iter().for_each(|ino| self.kernel.forget_attr(*ino));
-        attrs.iter().filter(|ino| self.is_open(**ino)).for_each(|ino| self.open_hold(*ino));
+        for &ino in attrs.iter().filter(|ino| self.is_open(**ino)) {
+            self.open_hold(ino);
+            // Its readers need a new promise to follow later changes.
+            self.hooks().inspect(|hooks| hooks.attr_changed(ino));
+        }
         attrs.iter().for_each(|ino| self.open_dirs.hold_if_open(*ino));
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
         let done = move || {

@@ -318,6 +318,10 @@ impl<'a> Stream<'a> {
         self.session.state().attached.last_lapse = attached.last_lapse;
         self.session.save();
         self.session.events().inspect(|events| events.attached());
+        // Open files need new promises. After a lapse, they get them with the next lease.
+        if (restarted || attached.reclaim) && self.session.lease_left().is_some() {
+            self.session.events().inspect(|events| events.resumed());
+        }
         Ok(())
     }
 

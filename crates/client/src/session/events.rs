@@ -25,7 +25,7 @@ pub trait Events: Send + Sync {
     fn lapsed(&self, since: BootTime);
     /// The process or machine was suspended since `since`, but the lease is still valid.
     fn stopped(&self, since: BootTime);
-    /// The lease is live after `lapsed`.
+    /// The lease is live after `lapsed` or `restarted`.
     fn resumed(&self);
     /// The name server restarted, which voids all promises. Returns the state to reclaim.
     fn restarted(&self) -> v1::ReclaimReq;

@@ -112,6 +112,21 @@ fn regression_open_handle_renews_its_promise_after_drop_all() {
     });
 }
 
+#[test]
+fn regression_open_handle_follows_changes_after_its_promise_is_released() {
+    run(async {
+        let rig = Rig::new().await;
+        rig.fake.lock().put(3, b"old");
+        rig.promise(3);
+        let fh = rig.open(3, "r").await;
+        assert_eq!(rig.content.read(fh, 0, 9).await.unwrap(), b"old");
+        rig.client.trim(1, v1::Trim { count: 100 });
+        rig.fake.lock().put(3, b"newer");
+        let file = rig.content.services.files.find(Ino(3)).unwrap();
+        rig.until("the file has the new version", |_| file.view().working.size() == 5).await;
+    });
+}
+
 /// A lock reply reports the version of our own commit before the commit's reply arrives. That is
 /// not a conflict, so nothing goes to the recovery area.
 #[test]
