@@ -7,6 +7,7 @@ use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::world::{self, World};
 use dfs_tests::{programs, shell, wait};
+use nix::mount::{MsFlags, mount};
 use std::fs;
 use std::process::{Command, Output};
 
@@ -155,6 +156,8 @@ fn regression_rebuild_has_the_revocations_of_leaders_that_did_not_last() {
 #[test]
 fn regression_cluster_replicates_across_two_renewals_of_every_certificate() {
     world::run(LIMIT, |w| {
+        // libfaketime leaves a file for each process ID there, and fails if it finds one.
+        mount(Some("none"), "/dev/shm", Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         let faketime = dfs_fixtures::require_program("faketime");
         let script = format!("{} -m -f +0 printenv LD_PRELOAD", faketime.display());
         let (library, date) = (shell::script(STEP, w.dir(), &script), w.dir().join("date"));
