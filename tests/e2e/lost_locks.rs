@@ -277,3 +277,64 @@ fn regression_transaction_under_a_kept_or_new_lock_can_empty_its_journal_after_a
         sh(w, &server, "test $(cat b/lost b/kept-journal b/lost-journal) = later");
     });
 }
+
+#[test]
+fn regression_database_that_keeps_its_lease_is_not_saved_without_its_journal() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let builder = w.mount_builder(&server, "a").source(relay.address().to_string());
+        let (a, b) = (builder.start(), w.mount(&server, "b"));
+        sh(w, &server, "head -c 512 /dev/zero | tee b/db b/db-journal b/clean b/clean-journal");
+        let open = |name| sys::open(&a.at(name), O_RDWR).unwrap();
+        let [database, journal, clean, other] =
+            ["db", "db-journal", "clean", "clean-journal"].map(open);
+        let write = |file: &File, byte| file.write_all_at(&[byte], 0);
+        write(&journal, 1).and(write(&database, 1)).and(database.sync_all()).unwrap();
+        assert_eq!(fs::read(b.at("db-journal")).unwrap()[0], 1, "the journal is saved first");
+        write(&other, 2).and(write(&journal, 2)).and(write(&database, 2)).unwrap();
+        relay.cut();
+        for name in ["db-journal", "clean-journal"] {
+            fs::write(b.at(name), "").unwrap();
+        }
+        relay.silence();
+        for result in [database.sync_all(), other.sync_all(), write(&clean, 2)] {
+            assert_eq!(result.unwrap_err().raw_os_error(), Some(EIO));
+        }
+        assert_eq!(fs::read(b.at("db")).unwrap()[0], 1);
+        let recovered = RecoveryArea::of(&a.cache().join("recovered"));
+        wait::until_true(LIMIT, "all are in the recovery area", || recovered.count() == 3);
+        fs::write(a.at("db"), [3; 512]).unwrap();
+        assert_eq!(fs::read(b.at("db")).unwrap(), [3; 512]);
+    });
+}
+
+#[test]
+fn regression_lock_of_a_replaced_mount_counts_as_lost_until_its_file_is_closed() {
+    world::run(LIMIT, |w| {
+        let (server, mut a, b) = w.two_mounts_with_short_sessions();
+        sh(w, &server, "touch b/flock b/fcntl b/fcntl-journal b/unlocked b/other");
+        let (flock, unlocked) = (locked(&a.at("flock")), locked(&a.at("unlocked")));
+        unlocked.unlock().unwrap();
+        let fcntl = sys::open(&a.at("fcntl"), O_RDWR).unwrap();
+        sys::wait_record_lock(&fcntl).unwrap();
+        // The locks outlast more than one mount.
+        for _ in 0..2 {
+            a.kill_and_detach();
+            a.again();
+        }
+        locked(&b.at("flock")).write_all_at(b"new", 0).unwrap();
+        assert_eq!(fs::remove_file(a.at("fcntl-journal")).unwrap_err().raw_os_error(), Some(EIO));
+        for (change, run) in &CHANGES[2..] {
+            let result = run(&flock, &a.at("flock")).map_err(|error| error.raw_os_error());
+            assert_eq!(result, Err(Some(EIO)), "{change}");
+        }
+        locked(&a.at("flock")).write_all_at(b"er", 3).unwrap();
+        assert_eq!(fs::read(b.at("flock")).unwrap(), b"newer");
+        drop((flock, fcntl));
+        for name in ["fcntl-journal", "fcntl", "flock", "unlocked"] {
+            fs::write(a.at(name), "later").unwrap();
+            assert_eq!(fs::read(b.at(name)).unwrap(), b"later");
+        }
+    });
+}

@@ -47,6 +47,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "lru",
         &[
+            "crates/client/src/content/tokens/mapped.rs",
             "crates/client/src/cache/mod.rs",
             "crates/client/src/cache/read_ahead.rs",
             "crates/client/src/metadata/cache.rs",
@@ -112,6 +113,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "prost",
         &[
+            "crates/client/src/locks/record.rs",
             "crates/bucket/src/catalog.rs",
             "crates/bucket/src/descriptor.rs",
             "crates/bucket/src/generation.rs",
@@ -183,6 +185,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "siphasher",
         &[
+            "crates/client/src/content/tokens/mapped.rs",
             "crates/storage/src/metadata/logged/recovery.rs",
             "crates/storage/src/metadata/rows.rs",
             "crates/core/src/identity.rs",

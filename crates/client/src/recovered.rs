@@ -226,11 +226,6 @@ impl RecoveryArea {
         Ok(entries)
     }
 
-    /// The entries whose manifests can be read, in any order.
-    pub(crate) fn readable(&self) -> Result<impl Iterator<Item = Entry>> {
-        Ok(self.names("txt")?.into_iter().filter_map(|name| self.get(&name).ok()))
-    }
-
     /// The number of entries; 0 if the directory cannot be read.
     pub fn count(&self) -> u32 {
         self.names("txt").map_or(0, |names| names.len() as u32)

@@ -55,6 +55,7 @@ pub mod seq;
 pub mod session;
 pub mod size;
 pub mod source;
+pub mod sqlite;
 pub mod stores;
 pub mod sync;
 pub mod text;

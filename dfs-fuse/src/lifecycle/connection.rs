@@ -87,6 +87,7 @@ impl Connection {
     ) -> Result<()> {
         let (Plan { args, mountpoint, location }, own) = (plan, Arc::new(own));
         shutdown.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
+        own.device().inspect(|device| shutdown.vfs.inherit_lost_locks(device));
         let for_signals = shutdown.clone();
         // A keeper passes its signals on, so one `killall` would count twice.
         signals::watch_with(own.clone(), !args.options.restart, move || for_signals.finish())

@@ -1,9 +1,11 @@
 //! Stores through a shared mapping while the file gets newer versions.
 
 use super::passthrough::{LENGTH, LIMIT, at, cached_reader, write_at};
+use dfs_client::recovered::RecoveryArea;
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
-use dfs_tests::{sys, world};
+use dfs_tests::restarts::Keeper;
+use dfs_tests::{sys, wait, world};
 use nix::libc;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -59,6 +61,73 @@ fn regression_mapped_store_after_the_last_close_replaces_an_earlier_remote_write
             mapping.sync().unwrap();
             assert_eq!(read_at(&b, offset as u64, 6), b"stored");
         }
+    });
+}
+
+#[test]
+fn regression_mapped_store_keeps_remote_writes_to_the_rest_of_its_page() {
+    world::run(LIMIT, |w| {
+        let (server, default, b) = w.two_mounts();
+        let strict = w.mount_builder(&server, "strict").option("mode=strict").start();
+        for a in [&default, &strict] {
+            std::fs::write(b.at("f"), vec![b'.'; 200_000]).unwrap();
+            let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+            let mut mapping = Mapping::new(&file, 200_000, Sharing::Shared, false).unwrap();
+            for offset in [0, 100_000] {
+                mapping.put(offset + 2, b"S");
+                write_at(&b.at("f"), offset as u64, b"R");
+                mapping.sync().unwrap();
+                assert_eq!(read_at(&b, offset as u64, 4), b"R.S.");
+                mapping.put(offset + 2, b".S");
+                mapping.sync().unwrap();
+                assert_eq!(read_at(&b, offset as u64, 4), b"R..S");
+            }
+        }
+    });
+}
+
+#[test]
+fn regression_mapped_page_of_a_killed_daemon_does_not_undo_a_remote_write() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().start();
+        let b = w.mount(&server, "b");
+        for (name, options) in [("default", "restart"), ("strict", "restart,mode=strict")] {
+            let a = w.mount_builder(&server, name).option(options).start();
+            let keeper = Keeper::of(&a);
+            std::fs::write(b.at("f"), "....").unwrap();
+            let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+            let mut mapping = Mapping::new(&file, 4, Sharing::Shared, false).unwrap();
+            // The mount's own commits are no conflict.
+            for store in [b"S...", b"...."] {
+                mapping.put(0, store);
+                keeper.kill();
+                mapping.sync().unwrap();
+                assert_eq!(read_at(&b, 0, 4), store, "{name}");
+            }
+            mapping.put(0, b"S");
+            keeper.kill();
+            write_at(&b.at("f"), 2, b"R");
+            let is_saved = mapping.sync().is_ok();
+            assert_eq!(read_at(&b, 0, 4), if is_saved { b"S.R." } else { b"..R." }, "{name}");
+            let recovered = RecoveryArea::of(&a.cache().join("recovered"));
+            wait::until_true(LIMIT, "the store is kept", || is_saved || recovered.count() == 1);
+        }
+    });
+}
+
+#[test]
+fn regression_mapped_counters_in_one_page_lose_no_update() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        std::fs::write(a.at("f"), [0; 2]).unwrap();
+        let files = [&a, &b].map(|mount| sys::open(&mount.at("f"), libc::O_RDWR).unwrap());
+        let mut counters =
+            files.each_ref().map(|file| Mapping::new(file, 2, Sharing::Shared, false).unwrap());
+        for (at, counter) in counters.iter_mut().enumerate() {
+            counter.put(at, &[1]);
+        }
+        counters.iter().for_each(|counter| counter.sync().unwrap());
+        assert_eq!([&a, &b].map(|mount| read_at(mount, 0, 2)), [[1, 1]; 2]);
     });
 }
 

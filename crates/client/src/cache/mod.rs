@@ -282,8 +282,13 @@ impl Cache {
     /// Removes a deleted inode, including unsaved work. The removal of its pin is persisted with
     /// the next pin change, which is safe because inode numbers are never reused.
     pub fn remove(&self, ino: Ino) -> Result<()> {
+        self.files.lock().pins.remove(ino);
+        self.retire(ino)
+    }
+
+    /// Like [`remove`](Self::remove), but keeps the pin. Users of the working file can still read it.
+    pub(crate) fn retire(&self, ino: Ino) -> Result<()> {
         let mut files = self.files.lock();
-        files.pins.remove(ino);
         match files.entries.peek(&ino).copied() {
             Some(entry) => self.drop_file(&mut files, ino, entry),
             None => Ok(()),

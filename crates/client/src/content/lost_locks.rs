@@ -14,7 +14,7 @@ use crate::types::RecordLock;
 use crate::wait;
 use dfs_core::name::Name;
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Ino, Result, sqlite};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
             (Subject::Opened(place), Some(it)) => is_same_database(place, it),
             (_, None) => false,
         };
-        if subjects.iter().any(is_covered) {
+        if subjects.iter().any(is_covered) && services.client.locks.confirm_lost(ino) {
             return Err(refusal(services, ino));
         }
     }
@@ -183,9 +183,11 @@ fn refusal(services: &Services, ino: Ino) -> FsError {
     )
 }
 
-fn place_of(services: &Services, ino: Ino) -> Option<Place> {
+/// The last known directory and name of a file.
+pub(crate) fn place_of(services: &Services, ino: Ino) -> Option<Place> {
     let at_open = || services.files.find(ino)?.lock().place.clone();
-    services.client.metadata.last_place(ino).or_else(at_open)
+    let on_earlier_mount = || services.client.locks.earlier_place(ino);
+    services.client.metadata.last_place(ino).or_else(at_open).or_else(on_earlier_mount)
 }
 
 /// Whether these are the places of two different files of one SQLite database.
@@ -194,6 +196,5 @@ fn is_same_database((dir, name): &Place, other: &Place) -> bool {
 }
 
 fn database_name(file: &Name) -> &[u8] {
-    let strip = |suffix: &str| file.as_bytes().strip_suffix(suffix.as_bytes());
-    ["-wal", "-shm", "-journal"].into_iter().find_map(strip).unwrap_or(file.as_bytes())
+    sqlite::database_name(file.as_bytes())
 }

@@ -10,7 +10,7 @@ use super::file::pages::Pages;
 use super::remote::{Update, system};
 use crate::cache::{Cache, Unsaved};
 use crate::client::Client;
-use crate::handover::{HandleEntry, Key, Kind, Loss, Mark};
+use crate::handover::{HandleEntry, Key, Kind, Loss, Mark, StaleRanges};
 use crate::pending::queue::fences::Origin;
 use crate::pending::replay::OwnCommits;
 use dfs_core::attr::SetAttr;
@@ -171,10 +171,17 @@ impl Inherited {
                 table.has_loss(*fh, Loss::Writes) || has_failed_calls && entry.open_flags().write
             };
             if !stale.is_empty() || handles.iter().any(may_have_lost_writes) {
+                let retention = file.outdated.retain();
+                let ranges = stale.iter().filter_map(|key| table.get(*key));
+                let ranges = ranges.flat_map(|it: StaleRanges| it.ranges).map(Some);
+                file.outdated.add_unknown(ranges.map(convert::range_from).collect());
                 let marks = Vec::from_iter(stale.into_iter().map(|key| Mark(table.clone(), key)));
-                services.page_cache.invalidate_marked(file, Range::ALL, marks);
+                services.page_cache.invalidate_marked(file, Range::ALL, (marks, retention));
             }
             services.dispatcher.keep_promise(file);
+            if file.lock().read_writers > 0 {
+                self.load_extents_later(file);
+            }
         }
         for (fh, entry) in handles {
             let resumed = match &file {
@@ -183,6 +190,17 @@ impl Inherited {
             };
             resumed.unwrap_or_else(|error| self.fail(*fh, ino, &error));
         }
+    }
+
+    /// The cache may lack mapped pages. Without extents, any remote change would conflict with them.
+    fn load_extents_later(&self, file: &Arc<File>) {
+        let (content, file) = (Arc::clone(&self.content), Arc::clone(file));
+        self.content.services.client.runtime.spawn(async move {
+            let (versions, view) = (&content.services.versions, file.view());
+            if let Err(error) = versions.load_extents(&file, &view, Range::ALL).await {
+                tracing::debug!(ino = %file.ino, %error, "cannot load the extents");
+            }
+        });
     }
 
     /// Moves a file to its current version, even if the server refuses its content. The kernel would

@@ -15,11 +15,13 @@ use crate::content::file::table::FileTable;
 use crate::content::file::view::{View, base_size};
 use crate::content::kernel::PageCache;
 use crate::content::remote::{ContentRequest, Remote, Update, system};
+use crate::handover::{Mark, StaleRanges};
 use crate::interrupt;
 use dfs_core::inode_state::Effect;
-use dfs_core::limits::REPLY_DATA_MAX;
+use dfs_core::limits::{CHECKSUM_BLOCK, REPLY_DATA_MAX};
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::convert;
 use std::sync::Arc;
 
 /// Maximum number of extent pages per manifest, as a guard against a faulty server.
@@ -83,6 +85,18 @@ impl VersionTracker {
             && !state.moving_to_recovery
     }
 
+    /// Whether mapped stores may conflict with a new version. That is our own under the lease, and
+    /// may be after a takeover from a daemon that has recorded none.
+    fn may_have_stores(&self, file: &File) -> bool {
+        let state = file.lock();
+        let is_exposed = state.read_writers > 0 && state.machine.committable().is_none();
+        drop(state);
+        is_exposed
+            // `read_writers` includes the opens in progress.
+            && self.files.handles.can_map(file)
+            && (self.client.succession.is_complete() || self.page_cache.has_version(file))
+    }
+
     /// Switches the file to the version of `manifest`. Called with the gate held exclusively.
     pub(crate) fn move_to(
         &self,
@@ -99,9 +113,15 @@ impl VersionTracker {
         }
         let same = view.manifest().same_as(&manifest);
         let changed = same.gaps(Range::new(0, size.max(old_size)));
-        if file.lock().snapshots > 0 {
-            // Snapshot handles keep the old working file.
-            self.cache.remove(file.ino)?;
+        let (retention, may_have_stores) = (file.outdated.retain(), self.may_have_stores(file));
+        if may_have_stores && let Some(Mark(table, key)) = &mark {
+            let ranges = changed.iter().copied().map(convert::range_to).collect();
+            table.put(*key, || StaleRanges { ranges });
+        }
+        let is_retired = may_have_stores && file.outdated.add(&view.working, &changed);
+        if is_retired || file.lock().snapshots > 0 {
+            // Outdated pages and snapshot handles keep the old working file.
+            self.cache.retire(file.ino)?;
             let working = self.cache.open_file(file.ino, ver, size)?;
             self.cache.set_open(file.ino, true);
             let mut state = file.lock();
@@ -117,9 +137,19 @@ impl VersionTracker {
         let drop_from = changed.first().map(|r| r.start).filter(|_| state.open > 0);
         match drop_from {
             Some(off) => {
+                // A store can be merged only if the cache has the bytes of its page.
+                let off = match may_have_stores {
+                    true if !Arc::ptr_eq(view, &state.view) => 0,
+                    true => off - off % CHECKSUM_BLOCK,
+                    false => off,
+                };
                 state.pages = Pages::Mixed;
                 drop(state);
-                self.page_cache.invalidate_marked(file, Range::new(off, u64::MAX), mark);
+                self.page_cache.invalidate_marked(
+                    file,
+                    Range::new(off, u64::MAX),
+                    (mark, retention),
+                );
             }
             None if changed.is_empty() => state.pages = state.pages.move_to(ver),
             None => state.pages = Pages::Mixed,
@@ -160,7 +190,9 @@ impl VersionTracker {
                 Err(FsError::new(Code::Stale, text))
             };
             if there != ver && !Arc::ptr_eq(view, &file.view()) {
-                return gone();
+                // Other readers continue with the new working file.
+                let is_kept = self.files.handles.snapshots().iter().any(|it| Arc::ptr_eq(it, view));
+                return if is_kept { gone() } else { Ok(()) };
             }
             self.adopt(file, update).await?;
             if !Arc::ptr_eq(view, &file.view()) {

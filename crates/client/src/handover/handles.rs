@@ -17,6 +17,13 @@ pub(crate) struct VersionEntry {
     pub(crate) size: u64,
 }
 
+/// Where stale pages may have both stores and outdated bytes.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct StaleRanges {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) ranges: Vec<dfs_proto::v1::Range>,
+}
+
 /// An open file or directory.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct HandleEntry {

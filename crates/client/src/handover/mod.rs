@@ -8,7 +8,7 @@ mod handles;
 mod log;
 mod requests;
 
-pub(crate) use handles::{HandleEntry, Loss, VersionEntry};
+pub(crate) use handles::{HandleEntry, Loss, StaleRanges, VersionEntry};
 pub use requests::Outcome;
 
 use log::Log;
@@ -64,7 +64,7 @@ pub enum Kind {
     StalePages = 20,
     /// By handle: the names in a listing whose positions the client has chosen.
     LocalNames = 21,
-    /// By inode: the version and size of an open file that another client has changed.
+    /// By inode: the version and size of an open file that may be mapped, or that has changed.
     Version = 22,
     /// The last known attributes and extended attributes of the mount's root.
     MountPoint = 23,
@@ -78,6 +78,10 @@ pub enum Kind {
     Base = 29,
     /// By inode and owner: record locks that were lost and not released.
     LostLocks = 30,
+    /// By inode and offset: the hash of a page that the kernel has in strict mode, without stores.
+    MappedPage = 31,
+    /// Likewise, with the stores that are being committed.
+    StoredPage = 32,
 }
 
 /// Identifies an entry. Unused numbers are 0.

@@ -28,6 +28,18 @@ impl Vfs {
             && self.client.metadata.last_name(ino).is_none_or(|n| n.as_bytes().ends_with(b"-shm"))
     }
 
+    /// Counts the exclusive locks of earlier mounts with this cache as lost, and records the new ones
+    /// for the next mount. `device` is this mount's number, as `major:minor`.
+    pub fn inherit_lost_locks(&self, device: &str) {
+        if let Err(error) = self.client.locks.open_record(&self.client.config.cache_dir, device) {
+            tracing::warn!(%error, "cannot open the record of locks in the cache directory");
+        }
+    }
+
+    fn record_locks(&self, ino: Ino, owner: u64) {
+        self.client.locks.record(ino, owner, lost_locks::place_of(&self.content.services, ino));
+    }
+
     /// Fails with `Io` if locks of this file were lost since `fh` was opened: what they protected
     /// may have changed, so none is taken through it any more.
     pub fn may_lock(&self, fh: u64) -> Result<()> {
@@ -94,6 +106,7 @@ impl Vfs {
         if lock.kind == Kind::Flock && self.client.locks.changes(ino, lock) {
             // The old lock is lost unless the new one is granted immediately (flock(2)).
             self.client.locks.remove(ino, lock);
+            self.record_locks(ino, lock.owner);
             self.client.locks.doubt(ino, lock);
         }
         let one_client = self.is_single_client_lock(ino, lock);
@@ -122,6 +135,7 @@ impl Vfs {
             }
         };
         self.client.locks.add(ino, lock, one_client);
+        self.record_locks(ino, lock.owner);
         if let Some(attr) = reply.attr {
             let attr = convert::attr_from(attr)?;
             let mark = reply.mark.unwrap_or_default();
@@ -171,6 +185,7 @@ impl Vfs {
         lost_locks::refuse_stores(&self.content.services, ino, lock).await;
         let saved = self.release_fence(ino).await;
         self.client.locks.remove(ino, lock);
+        self.record_locks(ino, lock.owner);
         let request = v1::UnlockReq {
             ino: ino.0,
             owner: lock.owner,

@@ -17,9 +17,8 @@ impl Vfs {
 
     /// As [`read`](Vfs::read), for pages that the kernel keeps for all handles.
     pub async fn read_pages(&self, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
-        self.record_pages_strict(fh);
         self.content.tokens.refused.reloaded(fh, Range::of_len(off, len.into()));
-        match self.read_strict(fh, off, len).await {
+        match self.read_pages_strict(fh, off, len).await {
             Some(read) => read,
             None => self.content.read_pages(fh, off, len).await,
         }

@@ -6,6 +6,7 @@ use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
 use crate::content::lost_locks::{self, Subject};
 use crate::content::tokens::{self, TokenFile, Write};
 use crate::content::{Handle as Anchor, WritePosition};
+use crate::handover::Table;
 use crate::metadata::Xattrs;
 use crate::pending::queue::Guard;
 use dfs_core::access::Credentials;
@@ -63,7 +64,11 @@ impl Handle {
         flags: OpenFlags,
         options: StrictOptions,
         file: Arc<TokenFile>,
+        table: &Table,
     ) -> Handle {
+        if flags.read && flags.write {
+            file.expect_stores(table);
+        }
         let [reported, synced] = [file.losses(); 2].map(AtomicU64::new);
         Handle { ino, creds, flags, options, file, reported, synced }
     }
@@ -172,7 +177,7 @@ impl Vfs {
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let version = self.client.metadata.attr(ino).map_or(0, |attr| attr.content_ver);
         self.content.services.files.register_writer(opened.fh, flags, version);
-        let handle = Handle::new(ino, creds.clone(), flags, options, file);
+        let handle = Handle::new(ino, creds.clone(), flags, options, file, self.client.table());
         self.strict.open.write().insert(opened.fh, Arc::new(handle));
         self.client.table().set_strict(opened.fh, flags);
         let truncate = async || {
@@ -199,7 +204,7 @@ impl Vfs {
         let (file, options) = (self.content.tokens.open(ino, false), StrictOptions::default());
         file.record_pages();
         self.content.services.files.register_writer(fh, flags, 0);
-        let handle = Handle::new(ino, creds, flags, options, file);
+        let handle = Handle::new(ino, creds, flags, options, file, self.client.table());
         self.strict.open.write().insert(fh, Arc::new(handle));
     }
 
@@ -258,6 +263,7 @@ impl Vfs {
             creds,
             at: at.offset(),
             data,
+            is_mapped: mapped,
             may_buffer: options.write_back && !mapped,
             durable: flags.sync,
             no_holes: options.no_holes,
@@ -315,10 +321,18 @@ impl Vfs {
         Some(synced.await)
     }
 
-    /// Records that the kernel caches pages of a handle's file, if it is in strict mode. It does
-    /// that for mappings and sendfile(2) even with direct I/O.
-    pub(super) fn record_pages_strict(&self, fh: u64) {
-        self.strict.get(fh).iter().for_each(|handle| handle.file.record_pages());
+    /// Reads for the kernel's page cache, if the handle is in strict mode. The kernel uses that for
+    /// mappings and sendfile(2) even with direct I/O.
+    pub(super) async fn read_pages_strict(
+        &self,
+        fh: u64,
+        off: u64,
+        len: u32,
+    ) -> Option<Result<Vec<u8>>> {
+        let file = &self.strict.get(fh)?.file;
+        file.record_pages();
+        let (epoch, read) = (file.epoch(), self.read_strict(fh, off, len).await?);
+        Some(read.inspect(|pages| file.record_mapped(off, pages, Some(epoch))))
     }
 
     /// Atomically sets the size of a handle's file.

@@ -12,7 +12,7 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::session::LostItem;
-use dfs_core::{Ino, Result};
+use dfs_core::{Ino, Result, sqlite};
 use std::sync::Arc;
 
 /// Whether data under this grant may have been written under a lock that is lost.
@@ -61,7 +61,7 @@ fn is_changed_later(database: &Attr, journal: &Attr) -> bool {
 fn database_of(state: &State, caller: &Caller, journal: Ino) -> Result<Option<Attr>> {
     let root = Caller { who: Credentials::root(), ..caller.clone() };
     for entry in state.store.names_of(journal)? {
-        if let Some(Ok(name)) = entry.name.as_bytes().strip_suffix(b"-journal").map(Name::new) {
+        if let Some(Ok(name)) = sqlite::database_of_journal(entry.name.as_bytes()).map(Name::new) {
             let found = resolve::lookup(&state.context(&root), &*state.store, entry.dir, &name)?;
             return Ok(found.filter(|attr| attr.kind == Kind::File));
         }

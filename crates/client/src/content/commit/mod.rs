@@ -172,7 +172,11 @@ impl Committer {
     /// Commits what is unsaved: in several parts if it does not fit into one message, and again
     /// after the lease was lost and recovered. Returns whether there was something to commit: an
     /// earlier commit may have taken it.
-    async fn commit_until_clean(&self, file: &Arc<File>, purpose: &CommitPurpose) -> Result<bool> {
+    async fn commit_until_clean(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        purpose: &CommitPurpose,
+    ) -> Result<bool> {
         let losses = file.lock().losses;
         let mut from = 0;
         loop {
@@ -186,6 +190,15 @@ impl Committer {
                     false => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
                 };
             };
+            // After the snapshot, so that the journal covers all of it.
+            if let Err(error) = sqlite_journal::save(self, file).await {
+                file.lock().abandon_uploads(job.ahead.take());
+                if !file.lock().lacks_journal {
+                    return Err(error);
+                }
+                self.recover_and_release(file, sqlite_journal::REFUSED.into()).await;
+                continue;
+            }
             // Only the last part releases the lease, or needs to be durable. The close of a large
             // file waits for the reply.
             let waits = job.rest.is_some() || job.attached.is_some() && purpose.early().is_some();
@@ -387,6 +400,8 @@ impl Committer {
         let (view, ver) = (&job.view, attr.content_ver);
         let has_truncated = job.snapshot.min_size < view.manifest().size();
         if job.content {
+            // First, or a successor could take this version for another client's.
+            self.services.page_cache.update_version(file, ver, attr.size);
             if let Err(error) = view.working.committed(&job.snapshot, ver) {
                 tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot record a commit in the cache");
             }
@@ -405,7 +420,6 @@ impl Committer {
         (state.unsure, state.logged_no_space, state.own_version) = (false, false, 0);
         if job.content {
             state.pages = state.pages.move_to(ver);
-            self.services.page_cache.record_commit(file, attr);
             self.services.client.session.rollbacks.saw(file.ino, ver);
         }
         if has_truncated {
@@ -418,6 +432,7 @@ impl Committer {
         }
         let clean =
             !state.view.working.has_work() && state.staged.is_empty() && state.written_at.is_none();
+        state.lacks_journal &= !clean;
         self.services.dispatcher.step_locked(file, &mut state, Event::Committed { clean });
     }
 

@@ -147,11 +147,7 @@ impl Rescuer {
                 }
                 (base_ver.max(state.own_version), state.origin.uid)
             };
-            let request = async {
-                Box::pin(self.save_journal_of(file)).await?;
-                self.services.remote.request_rescue(file.ino, base_ver, fence).await
-            };
-            match request.await {
+            match self.services.remote.request_rescue(file.ino, base_ver, fence).await {
                 Ok((held, _)) => {
                     if let Err(error) = self.services.leases.record_owner(file, uid, held) {
                         tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot record the new lease");
@@ -184,16 +180,6 @@ impl Rescuer {
         }
     }
 
-    /// Fails with `Fenced` if the file is a database whose journal cannot be saved.
-    async fn save_journal_of(&self, file: &File) -> Result<()> {
-        if sqlite_journal::save(&self.committer, &self.recovered, file).await? {
-            return Ok(());
-        }
-        let reason = "the write lease was lost, and the file's journal could not be saved";
-        file.lock().loss_reason = reason.into();
-        Err(FsError::new(Code::Fenced, reason))
-    }
-
     /// Moves the unsaved bytes to the recovery area and switches to the newest version. While the
     /// area is full they stay in the cache, but their handles still fail.
     pub(crate) async fn move_to_recovery_area(&self, file: &Arc<File>) {
@@ -219,6 +205,9 @@ impl Rescuer {
     async fn try_move_to_recovery_area(&self, file: &Arc<File>) -> Result<()> {
         // Without a reply the old version suffices; the next reader fetches the newest.
         let saved = self.saved_as(file).await;
+        if saved.is_none() && file.view().working.has_work() {
+            Box::pin(sqlite_journal::give_up_database(&self.committer, file)).await?;
+        }
         let target = self.newest(file).await;
         let _gate = file.gate.write().await;
         let view = file.view();
@@ -233,6 +222,7 @@ impl Rescuer {
             state.last_loss = state.earlier_loss;
             drop(state);
             self.services.client.session.rollbacks.saw(file.ino, ver);
+            self.services.page_cache.update_version(file, ver, size);
             return view.working.abandon(ver, size);
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
@@ -248,6 +238,7 @@ impl Rescuer {
         };
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
+        self.services.page_cache.update_version(file, target.ver, target.size);
         self.add_conflict(file.ino, entry.name);
         self.services.files.refusals.lock().remove(&file.ino);
         file.lock().loss_reason = CONFLICT.into();

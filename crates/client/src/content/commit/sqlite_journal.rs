@@ -1,59 +1,86 @@
-//! Makes the rescue of a SQLite database depend on its `NAME-journal` (PROTOCOL 2.3).
+//! Makes the unsaved data of a SQLite database depend on its `NAME-journal` (PROTOCOL 2.3).
 //!
-//! The unsaved pages may be a part of a transaction, which only the journal can roll back.
+//! That data may be a part of a transaction, which only the journal can roll back. It is therefore
+//! committed after the journal, and enters the recovery area before it. In this order, a crash never
+//! leaves it in the cache alone.
 
 use super::Committer;
-use crate::cache::Unsaved;
+use crate::client::BoxFuture;
 use crate::content::file::File;
-use crate::recovered::RecoveryArea;
-use dfs_core::{Code, Result};
+use crate::content::services::Services;
+use crate::handover::Loss;
+use dfs_core::{Code, FsError, Result, sqlite};
 use std::sync::Arc;
 
-const SUFFIX: &[u8] = b"-journal";
+/// The reason recorded in the recovery area.
+pub(super) const REFUSED: &str = "the file's journal could not be saved";
 
-/// The size of every database is a multiple of this, which spares most files the search.
-const PAGE_MIN: u64 = 512;
+/// Commits the journal of a file, if it has one. Fails as that commit does.
+pub(super) fn save<'a>(
+    committer: &'a Arc<Committer>,
+    database: &'a File,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let services = &committer.services;
+        for journal in services.files.journals() {
+            if !journal.view().working.has_work() || !is_journal_of(services, &journal, database) {
+                continue;
+            }
+            let saved = tokio::select! {
+                biased;
+                () = database.wait_until(|state| state.lacks_journal) => break,
+                saved = committer.commit(&journal) => saved,
+            };
+            let state = journal.lock();
+            // The removal of a closed journal ends its transaction.
+            if !state.unlinked || state.open > 0 {
+                saved?;
+            }
+        }
+        if database.lock().lacks_journal { Err(FsError::new(Code::Io, REFUSED)) } else { Ok(()) }
+    })
+}
 
-/// Commits the journal of a file. False if data of the journal was refused, now or since the file's
-/// first unsaved change.
-pub(super) async fn save(
-    committer: &Arc<Committer>,
-    recovered: &RecoveryArea,
-    database: &File,
-) -> Result<bool> {
-    let Some(work) = database.view().working.unsaved().filter(may_be_database) else {
-        return Ok(true);
-    };
+/// Moves the unsaved data of a refused journal's database to the recovery area, and keeps a running
+/// transaction from writing more. Fails if that data is still in the cache.
+pub(super) async fn give_up_database(committer: &Arc<Committer>, journal: &File) -> Result<()> {
     let services = &committer.services;
-    let paths = [services.client.metadata.last_path(database.ino), work.header.owner.path];
-    let is_journal = |path: &[u8]| {
-        path.strip_suffix(SUFFIX).is_some_and(|name| paths.iter().any(|it| it == name))
-    };
-    for file in services.files.all() {
-        let working = Arc::clone(&file.view().working);
-        let is_needed = working.has_work() && !file.lock().unlinked;
-        if !is_needed || !working.unsaved().is_some_and(|it| is_journal(&it.header.owner.path)) {
-            continue;
+    if !services.files.journals().iter().any(|it| it.ino == journal.ino) {
+        return Ok(());
+    }
+    let is_running = journal.lock().machine.writers() > 0;
+    for database in services.files.all().iter().filter(|it| is_journal_of(services, journal, it)) {
+        {
+            let mut state = database.lock();
+            state.lacks_journal = state.has_work();
+            if is_running && !state.has_work() {
+                services.client.table().record_loss(Some(database.ino), Loss::Writes);
+                state.fail_writers();
+            }
         }
-        match committer.commit(&file).await {
-            Ok(()) => {}
-            Err(error) if is_transient(error.code) => return Err(error),
-            Err(_) => return Ok(false),
-        }
-        let state = file.lock();
-        // Refused data stays in the cache while the recovery area is full.
-        if state.last_loss > 0 && !state.has_work() && working.has_work() {
-            return Ok(false);
+        database.changed.notify_waiters();
+        // Only a commit can give the data up, because it may be uploading it.
+        let outcome = committer.commit(database).await;
+        if database.view().working.has_work() {
+            return outcome.and(Err(FsError::new(Code::Io, "its database is still in the cache")));
         }
     }
-    let mut refused = recovered.readable()?.map(|entry| entry.meta);
-    Ok(!refused.any(|meta| is_journal(&meta.path) && meta.time >= work.header.time))
+    Ok(())
 }
 
-fn may_be_database(work: &Unsaved) -> bool {
-    work.size > 0 && work.size.is_multiple_of(PAGE_MIN) && !work.header.owner.path.ends_with(SUFFIX)
+fn is_journal_of(services: &Services, journal: &File, database: &File) -> bool {
+    if !sqlite::is_database_size(database.view().working.size()) {
+        return false;
+    }
+    let (journal, database) = (paths(services, journal), paths(services, database));
+    let mut owners = journal.iter().filter_map(|path| sqlite::database_of_journal(path));
+    // No journal waits for another, which rules out a cycle after renames.
+    database.iter().all(|path| sqlite::database_of_journal(path).is_none())
+        && owners.any(|owner| database.iter().any(|path| path == owner))
 }
 
-fn is_transient(code: Code) -> bool {
-    matches!(code, Code::ReadOnly | Code::TimedOut | Code::Unavailable)
+/// The last known path of a file, and the one under which it was written.
+fn paths(services: &Services, file: &File) -> Vec<Vec<u8>> {
+    let written = file.view().working.unsaved().map(|work| work.header.owner.path);
+    written.into_iter().chain([services.client.metadata.last_path(file.ino)]).collect()
 }

@@ -137,9 +137,10 @@ impl Handle {
         self.snapshot.clone().unwrap_or_else(|| self.file.view())
     }
 
-    /// The view that fills the page cache through this handle. All handles share the pages, so a
+    /// The view that fills the pages of `range` through this handle. All handles share them, so a
     /// mapping sees its snapshot only while no handle reads the newest version through them.
-    pub(crate) fn view_of_pages(&self) -> Arc<View> {
+    pub(crate) fn view_of_pages(&self, range: Range) -> Arc<View> {
+        self.file.outdated.refresh(range);
         self.file.kernel_has_pages.store(true, Ordering::SeqCst);
         let mut state = self.file.lock();
         match &self.snapshot {
@@ -291,6 +292,14 @@ impl HandleTable {
     /// Whether there are handles.
     pub(crate) fn any(&self) -> bool {
         !self.open.lock().is_empty()
+    }
+
+    /// Whether a handle could map the file for writing.
+    pub(crate) fn can_map(&self, file: &File) -> bool {
+        self.open
+            .lock()
+            .values()
+            .any(|it| it.file.ino == file.ino && it.flags.read && it.flags.write)
     }
 
     /// The versions that open handles stay on.

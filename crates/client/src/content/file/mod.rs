@@ -3,6 +3,8 @@
 pub(super) mod batch;
 pub(super) mod handle;
 pub(super) mod manifest;
+pub(super) mod merge;
+pub(super) mod outdated;
 pub(super) mod pages;
 pub(super) mod table;
 pub(super) mod view;
@@ -22,6 +24,7 @@ use dfs_core::name::Name;
 use dfs_core::open_mode::OpenMode;
 use dfs_core::time::Timestamp;
 use dfs_core::{Fence, FsError, Ino};
+use outdated::OutdatedPages;
 use parking_lot::{Mutex, MutexGuard};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +54,8 @@ pub(crate) struct File {
     pub(crate) changed: Notify,
     /// The kernel received pages since a direct handle last invalidated some. Set under the gate.
     pub(crate) kernel_has_pages: AtomicBool,
+    /// What mapped pages may still show of earlier versions. Extended under the exclusive gate.
+    pub(crate) outdated: OutdatedPages,
     state: Mutex<State>,
 }
 
@@ -130,6 +135,8 @@ pub(crate) struct State {
     /// The lost bytes are still in the working file, and the first attempt to move them to the
     /// recovery area has not ended.
     pub(crate) moving_to_recovery: bool,
+    /// It is a database whose journal was refused, so its unsaved work must not be committed.
+    pub(crate) lacks_journal: bool,
     /// Human-readable reason for the last such move.
     pub(crate) loss_reason: Cow<'static, str>,
     /// How often the record locks were lost; handles opened before fail.
@@ -166,11 +173,6 @@ pub(crate) struct State {
 impl File {
     /// Wraps a working file. `adrift` is the fence of an earlier daemon's unsaved work, if any.
     pub(crate) fn new(working: Arc<WorkingFile>, adrift: Option<Fence>) -> File {
-        let (ver, size) = (working.version(), base_size(&working));
-        let machine = match adrift {
-            Some(fence) => InodeState::recovered_dirty(COMMIT_EVERY, fence),
-            None => InodeState::new(COMMIT_EVERY),
-        };
         File {
             ino: working.ino(),
             gate: RwLock::new(()),
@@ -178,59 +180,8 @@ impl File {
             commit_queue: Queue::new(()),
             changed: Notify::new(),
             kernel_has_pages: AtomicBool::new(false),
-            state: Mutex::new(State {
-                machine,
-                readers: InodeState::new(Duration::MAX),
-                view: View::new(working, Manifest::new(ver, size)),
-                open: 0,
-                non_readers: 0,
-                dropping_pages: None,
-                closed: false,
-                appenders: 0,
-                read_writers: 0,
-                appends_under: None,
-                snapshots: 0,
-                staged: SetAttr::default(),
-                shared_staged: SetAttr::default(),
-                written_at: None,
-                origin: Origin::default(),
-                own_version: 0,
-                writer: 0,
-                staged_at: Timestamp::default(),
-                pages: Pages::Of(ver),
-                mode: OpenMode::default(),
-                passthrough_bytes: 0,
-                refill_failure: None,
-                invalidations: 0,
-                shown_size: size,
-                must_reach: 0,
-                linkable: false,
-                unlinked: false,
-                refreshing: false,
-                unsure: false,
-                bytes_max: None,
-                logged_no_space: false,
-                losses: 0,
-                last_loss: 0,
-                earlier_loss: 0,
-                moving_to_recovery: false,
-                loss_reason: CONFLICT.into(),
-                lock_losses: 0,
-                lock_lost_at: None,
-                lock_breaks: 0,
-                place: None,
-                lost_version: None,
-                failures: 0,
-                failure: None,
-                pins: BTreeMap::new(),
-                uploading: BTreeSet::new(),
-                ahead: EarlyUploads::default(),
-                batch: None,
-                committing: false,
-                closing: 0,
-                is_sending: false,
-                leaving: false,
-            }),
+            outdated: OutdatedPages::default(),
+            state: Mutex::new(State::new(working, adrift)),
         }
     }
 
@@ -269,6 +220,68 @@ impl File {
 }
 
 impl State {
+    fn new(working: Arc<WorkingFile>, adrift: Option<Fence>) -> State {
+        let (ver, size) = (working.version(), base_size(&working));
+        let machine = match adrift {
+            Some(fence) => InodeState::recovered_dirty(COMMIT_EVERY, fence),
+            None => InodeState::new(COMMIT_EVERY),
+        };
+        State {
+            machine,
+            readers: InodeState::new(Duration::MAX),
+            view: View::new(working, Manifest::new(ver, size)),
+            open: 0,
+            non_readers: 0,
+            dropping_pages: None,
+            closed: false,
+            appenders: 0,
+            read_writers: 0,
+            appends_under: None,
+            snapshots: 0,
+            staged: SetAttr::default(),
+            shared_staged: SetAttr::default(),
+            written_at: None,
+            origin: Origin::default(),
+            own_version: 0,
+            writer: 0,
+            staged_at: Timestamp::default(),
+            pages: Pages::Of(ver),
+            mode: OpenMode::default(),
+            passthrough_bytes: 0,
+            refill_failure: None,
+            invalidations: 0,
+            shown_size: size,
+            must_reach: 0,
+            linkable: false,
+            unlinked: false,
+            refreshing: false,
+            unsure: false,
+            bytes_max: None,
+            logged_no_space: false,
+            losses: 0,
+            last_loss: 0,
+            earlier_loss: 0,
+            moving_to_recovery: false,
+            lacks_journal: false,
+            loss_reason: CONFLICT.into(),
+            lock_losses: 0,
+            lock_lost_at: None,
+            lock_breaks: 0,
+            place: None,
+            lost_version: None,
+            failures: 0,
+            failure: None,
+            pins: BTreeMap::new(),
+            uploading: BTreeSet::new(),
+            ahead: EarlyUploads::default(),
+            batch: None,
+            committing: false,
+            closing: 0,
+            is_sending: false,
+            leaving: false,
+        }
+    }
+
     /// Whether nothing would be lost by forgetting the file.
     pub(crate) fn is_idle(&self) -> bool {
         self.open == 0
@@ -289,10 +302,16 @@ impl State {
         self.open > self.non_readers
     }
 
-    /// The unsaved bytes are going to the recovery area, so existing handles fail from now on.
-    pub(crate) fn lose(&mut self) {
+    /// Makes the existing handles fail that can write.
+    pub(crate) fn fail_writers(&mut self) {
         self.losses += 1;
         self.earlier_loss = std::mem::replace(&mut self.last_loss, self.losses);
+    }
+
+    /// The unsaved bytes are going to the recovery area.
+    pub(crate) fn lose(&mut self) {
+        self.fail_writers();
+        self.lacks_journal = false;
         self.moving_to_recovery = true;
         self.staged = SetAttr::default();
         self.written_at = None;

@@ -38,11 +38,16 @@ impl PageCache {
         self.client.table().put(Kind::Version.of(file.ino.0), || VersionEntry { ver, size });
     }
 
-    /// Follows a commit, if the version was recorded. Otherwise the kernel has the right size.
-    pub(crate) fn record_commit(&self, file: &File, attr: &Attr) {
-        if self.client.table().get::<VersionEntry>(Kind::Version.of(file.ino.0)).is_some() {
-            self.record_version(file, attr.content_ver, attr.size);
+    /// Follows a change by this client, if the version was recorded. Otherwise the kernel has the
+    /// right size.
+    pub(crate) fn update_version(&self, file: &File, ver: u64, size: u64) {
+        if self.has_version(file) {
+            self.record_version(file, ver, size);
         }
+    }
+
+    pub(crate) fn has_version(&self, file: &File) -> bool {
+        self.client.table().get::<VersionEntry>(Kind::Version.of(file.ino.0)).is_some()
     }
 
     /// Like [`invalidate_range`](Self::invalidate_range), and drops `marks` once the pages are gone.

@@ -15,7 +15,7 @@ use crate::content::commit::sender::CommitSender;
 use crate::content::commit::{CommitPurpose, Committer};
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
-use crate::content::file::view::View;
+use crate::content::file::view::{View, base_size};
 use crate::content::lease::LeaseRequest;
 use crate::content::read::prefetch::Prefetcher;
 use crate::content::read::revalidate::Revalidator;
@@ -206,7 +206,12 @@ impl Opener {
             ..HandleEntry::new(file.ino, creds, flags, current_request())
                 .opened_at(self.services.client.metadata.last_place(file.ino))
         });
-        self.services.files.register_writer(fh, flags, file.view().working.version());
+        let working = &file.view().working;
+        if flags.read && flags.write && !self.services.page_cache.has_version(&file) {
+            // A successor must know which version mapped stores apply to.
+            self.services.page_cache.record_version(&file, working.version(), base_size(working));
+        }
+        self.services.files.register_writer(fh, flags, working.version());
         self.services.files.wakeups.opened.wake();
         self.services.passthrough.decide(fh, &handle)
     }

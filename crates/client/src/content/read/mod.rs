@@ -73,7 +73,7 @@ impl Reader {
         for _ in 0..ROUNDS {
             let view = {
                 let _gate = handle.file.gate.read().await;
-                let view = if for_pages { handle.view_of_pages() } else { handle.view() };
+                let view = if for_pages { handle.view_of_pages(range) } else { handle.view() };
                 if let ReadOutcome::Bytes(_) = view.working.read(range, &mut bytes)? {
                     self.read_ahead(handle, &view, off, off + bytes.len() as u64);
                     self.services.passthrough.drop_behind(handle, off, off + bytes.len() as u64);

@@ -1,6 +1,8 @@
 //! Operations that must see the newest data wait for kernel invalidations in flight.
 
 use super::rig::{Rig, flags, root, run};
+use crate::client::ContentHooks;
+use crate::config::Config;
 use crate::kernel::{KernelCache, StaleEntry};
 use dfs_core::Ino;
 use dfs_core::range::Range;
@@ -94,4 +96,30 @@ fn regression_record_lock_waits_for_the_invalidation_of_the_old_version() {
         // The file is on the new version before the lock's owner reads.
         assert_eq!(file.view().working.version(), attr.content_ver);
     });
+}
+
+/// The larger size exceeds what is copied to memory.
+#[test]
+fn regression_page_that_is_written_back_during_its_invalidation_adds_only_its_stores() {
+    for size in [4, 17 << 20] {
+        run(async {
+            let kernel = Arc::new(SlowKernel::default());
+            let large = |config: &mut Config| config.cache_bytes = 1 << 30;
+            let rig = Rig::under(Arc::<SlowKernel>::clone(&kernel), large, |_, _| {}).await;
+            rig.fake.lock().put(7, &vec![b'.'; size]);
+            rig.promise(7);
+            let (fh, content) = (rig.open(7, "rw").await, &rig.content);
+            content.read_pages(fh, 0, size as u32).await.unwrap();
+            content.session_replaced();
+            rig.publish(7, b"R..");
+            for (page, expected) in [(b"..S.", b"R.S"), (b".S..", b"RS.")] {
+                assert_eq!(content.write_pages(fh, 0, page, false).await, Ok(4));
+                assert_eq!(content.read(fh, 0, 9).await.unwrap(), expected);
+            }
+            // The kernel has dropped the page, so an old value is a store again.
+            content.read_pages(fh, 0, 4096).await.unwrap();
+            content.write_pages(fh, 0, b".S.", false).await.unwrap();
+            assert_eq!(content.read(fh, 0, 9).await.unwrap(), b".S.");
+        });
+    }
 }

@@ -1,6 +1,8 @@
 //! The state of one file in strict mode.
 
+use super::mapped::MappedPages;
 use super::range_lock::RangeLock;
+use crate::handover::Table;
 use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::range::{Range, RangeSet};
@@ -44,6 +46,10 @@ pub(super) struct State {
     pub(super) buffers: bool,
     /// The kernel may have pages of the file.
     pub(super) has_pages: bool,
+    /// Set once it was opened for reading and writing, as a writable mapping needs.
+    pub(super) mapped: Option<MappedPages>,
+    /// Counts how often a part of a token was returned.
+    pub(super) surrenders: u64,
     pub(super) stripes: Option<Stripes>,
     /// The time of the last access.
     pub(super) used_at: BootTime,
@@ -126,6 +132,22 @@ impl TokenFile {
     /// Records that the kernel is about to cache pages, which must be dropped with their tokens.
     pub(crate) fn record_pages(&self) {
         self.state().has_pages = true;
+    }
+
+    /// Starts to remember the pages that the kernel receives.
+    pub(crate) fn expect_stores(&self, table: &Table) {
+        self.state().mapped.get_or_insert_with(|| MappedPages::new(self.ino, table));
+    }
+
+    /// A number that changes before another client can write what the tokens have covered.
+    pub(crate) fn epoch(&self) -> u64 {
+        let state = self.state();
+        state.generation + state.surrenders
+    }
+
+    /// Records the kernel's pages, and the [`epoch`](Self::epoch) in which the file equalled them.
+    pub(crate) fn record_mapped(&self, offset: u64, pages: &[u8], epoch: Option<u64>) {
+        self.state().mapped.iter_mut().for_each(|it| it.record(offset, pages, epoch));
     }
 
     /// How often unsaved data of this file was lost.

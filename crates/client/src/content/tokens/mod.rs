@@ -10,6 +10,7 @@
 mod acquire;
 mod commit;
 mod file;
+mod mapped;
 mod range_lock;
 mod read;
 mod recall;
@@ -91,6 +92,7 @@ impl Tokens {
             table
                 .extract_if(file.ino..=file.ino, |_, known| Arc::ptr_eq(known, file))
                 .for_each(drop);
+            state.mapped = None;
             self.abandon(file, &mut state);
         }
     }

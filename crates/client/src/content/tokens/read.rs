@@ -74,7 +74,7 @@ impl Tokens {
     }
 
     /// Fills the `missing` ranges of the buffer of an access.
-    async fn fetch(
+    pub(super) async fn fetch(
         &self,
         access: Access<'_>,
         missing: &[Range],

@@ -72,7 +72,11 @@ impl Tokens {
                 false => self.flush_locked(file).await,
             };
             match flushed {
-                Ok(()) => return file.state().cache.surrender(id, wanted),
+                Ok(()) => {
+                    let mut state = file.state();
+                    state.surrenders += 1;
+                    return state.cache.surrender(id, wanted);
+                }
                 Err(error) if Instant::now() >= give_up_at => {
                     self.preserve(file, &error).await;
                     return Range::ALL;

@@ -1,10 +1,11 @@
 //! Writes under tokens: committed before they return, or buffered and flushed later.
 
-use super::Tokens;
 use super::acquire::{Access, Permit};
 use super::file::{TokenFile, Unsaved};
 use super::read::CACHED_MAX;
 use super::refused::is_refusal;
+use super::{Tokens, repeatable};
+use crate::content::file::merge::Merged;
 use crate::content::task::joined;
 use crate::interrupt;
 use crate::pending::queue::Guard;
@@ -29,6 +30,8 @@ pub(crate) struct Write<'a> {
     pub(crate) at: Option<u64>,
     /// Not empty.
     pub(crate) data: &'a [u8],
+    /// The data is mapped pages that the kernel writes back.
+    pub(crate) is_mapped: bool,
     /// It may stay in memory until the next flush.
     pub(crate) may_buffer: bool,
     /// Unless it is buffered, it is durable when it returns.
@@ -68,7 +71,11 @@ impl Tokens {
                     return Ok(true);
                 }
             } else {
-                match Box::pin(self.write_through(file, permit, write, range)).await {
+                let written = match write.is_mapped {
+                    true => Box::pin(self.write_stores(file, permit, write, range)).await,
+                    false => Box::pin(self.write_through(file, permit, write, range)).await,
+                };
+                match written {
                     Err(error) if error.code == Code::Fenced && attempts < ATTEMPTS => {
                         attempts += 1
                     }
@@ -113,6 +120,49 @@ impl Tokens {
             self.client.runtime.spawn(Arc::clone(self).flush_periodically(Arc::clone(file)));
         }
         true
+    }
+
+    /// Commits mapped pages, merged with what other clients have written to them.
+    async fn write_stores(
+        self: &Arc<Self>,
+        file: &Arc<TokenFile>,
+        permit: Permit,
+        write: Write<'_>,
+        range: Range,
+    ) -> Result<()> {
+        let access = Access { file, creds: write.creds, mode: Mode::Write, range };
+        let (epoch, merged) = (file.epoch(), self.merge(access, permit.size, write.data).await?);
+        let data = merged.as_ref().map_or(write.data, |it| &it.bytes);
+        if !data.is_empty() {
+            file.state().mapped.iter().for_each(|it| it.begin_commit(range.start, write.data));
+            let range = Range::of_len(range.start, data.len() as u64);
+            self.write_through(file, permit, Write { data, ..write }, range).await?;
+        }
+        file.record_mapped(range.start, write.data, (data == write.data).then_some(epoch));
+        merged.inspect(|it| it.log_conflict(&self.client.metadata.named(file.ino), range.start));
+        Ok(())
+    }
+
+    /// `None` if the tokens have covered the pages since the kernel got them.
+    async fn merge(&self, access: Access<'_>, size: u64, pages: &[u8]) -> Result<Option<Merged>> {
+        let (Access { file, range, .. }, epoch) = (access, access.file.epoch());
+        if !file.state().mapped.iter().any(|it| it.may_be_outdated(range.start, range.len(), epoch))
+        {
+            return Ok(None);
+        }
+        let mut current = vec![0; size.saturating_sub(range.start).min(range.len()) as usize];
+        let missing = file.state().cache.read(range.start, &mut current);
+        if !missing.is_empty() {
+            let fetched =
+                repeatable(&self.client, self.fetch(access, &missing, None, &mut current));
+            match fetched.await {
+                // Compaction has replaced an object, so the write starts again.
+                Err(e) if e.code == Code::NotFound => Err(FsError::new(Code::Fenced, e.message)),
+                fetched => fetched,
+            }?;
+        }
+        let originals = file.state().mapped.as_mut().map(|it| it.originals(range.start, &current));
+        originals.map(|originals| Merged::new(pages, &originals, &current)).transpose()
     }
 
     /// Commits a write. Its task keeps the permit even if the caller is interrupted.

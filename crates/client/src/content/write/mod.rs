@@ -12,6 +12,7 @@ use crate::content::commit::Committer;
 use crate::content::commit::upload::Uploader;
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, WritePosition};
+use crate::content::file::merge::Merged;
 use crate::content::lease::LeaseRequest;
 use crate::content::lost_locks;
 use crate::content::read::Reader;
@@ -82,6 +83,7 @@ impl Writer {
         kill_suid: bool,
     ) -> Result<usize> {
         let handle = self.services.files.writeback_handle(fh)?;
+        let _retention = handle.file.outdated.retain();
         self.write_parts(&handle, WritePosition::Pages(off), data, kill_suid).await
     }
 
@@ -228,14 +230,12 @@ impl Writer {
                     table.set_outcome(request, is_done.then_some(Outcome::Done(file.ino)));
                     staged
                 }
-                WritePosition::Offset(off) | WritePosition::Pages(off) => {
+                WritePosition::Offset(off) => {
                     let _gate = file.gate.read().await;
-                    let staged = self.stage(file, off, data, WorkingFile::write, kill_suid);
-                    // They may have been made at any time since the open.
-                    if is_page && let Some(fenced) = queue.fenced_since(handle.origin) {
-                        file.lock().origin = fenced;
-                    }
-                    staged
+                    self.stage(file, off, data, WorkingFile::write, kill_suid)
+                }
+                WritePosition::Pages(off) => {
+                    Box::pin(self.stage_stores(handle, off, data, kill_suid)).await
                 }
             };
             match staged {
@@ -253,6 +253,42 @@ impl Writer {
                 Err(e) => return Err(e),
             }
         }
+    }
+
+    /// Like [`stage`](Self::stage), for mapped pages that may predate another client's commit.
+    async fn stage_stores(
+        &self,
+        handle: &Handle,
+        off: u64,
+        pages: &[u8],
+        kill_suid: bool,
+    ) -> Result<Option<u64>> {
+        let (file, client) = (&handle.file, &self.services.client);
+        let fence = || file.lock().machine.writable().map(|held| held.fence);
+        let (merged_under, mut merged) = (fence(), None);
+        if let Some(originals) = file.outdated.originals(Range::of_len(off, pages.len() as u64)) {
+            let current = self.reader.read_for(handle, off, pages.len() as u32, false).await?;
+            merged = Some(Merged::new(pages, &originals, &current)?);
+            handle.check_write(WritePosition::Pages(off))?;
+        }
+        let (bytes, _gate) =
+            (merged.as_ref().map_or(pages, |it| &it.bytes), file.gate.read().await);
+        if merged_under.is_none() || fence() != merged_under {
+            return Ok(None);
+        }
+        if bytes.is_empty() {
+            return Ok(Some(off));
+        }
+        let staged = self.stage_bytes(file, off, bytes, WorkingFile::write, kill_suid);
+        // The stores may have been made at any time since the open.
+        if let Some(fenced) = client.pending.queue.fenced_since(handle.origin) {
+            file.lock().origin = fenced;
+        }
+        if let (Ok(Some(_)), Some(merged)) = (&staged, merged) {
+            merged.unchanged(off, pages).into_iter().for_each(|range| file.outdated.refresh(range));
+            merged.log_conflict(&client.metadata.named(file.ino), off);
+        }
+        staged
     }
 
     /// Fails with `QuotaExceeded` if a write would extend the file beyond its quotas. Most programs
@@ -278,6 +314,19 @@ impl Writer {
 
     /// Stages bytes under the gate and returns their offset; `None` if the lease was lost.
     fn stage(
+        &self,
+        file: &Arc<File>,
+        at: u64,
+        data: &[u8],
+        write: Write,
+        kill_suid: bool,
+    ) -> Result<Option<u64>> {
+        let staged = self.stage_bytes(file, at, data, write, kill_suid)?;
+        Ok(staged.inspect(|_| file.outdated.refresh(Range::of_len(at, data.len() as u64))))
+    }
+
+    /// Like [`stage`](Self::stage), for bytes that the kernel's pages may lack.
+    fn stage_bytes(
         &self,
         file: &Arc<File>,
         at: u64,

@@ -22,7 +22,7 @@ use crate::types::OpenFlags;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, Fence, FsError, Ino, Result};
+use dfs_core::{Code, Fence, FsError, Ino, Result, sqlite};
 use dfs_threads::IdleSignal;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -52,6 +52,8 @@ struct Files {
     known: HashMap<Ino, Arc<File>>,
     /// Files that receive `Tick`, because they have a lease, unsaved bytes or a promise to renew.
     active: BTreeSet<Ino>,
+    /// Files that were written under the name of a SQLite journal. Some may no longer be `known`.
+    journals: BTreeSet<Ino>,
     /// Unlinked files that the next `Tick` drops.
     removed: Vec<Ino>,
     /// Recently released leases that were unknown here; their grant may still arrive.
@@ -79,6 +81,7 @@ impl FileTable {
             files: Mutex::new(Files {
                 known: HashMap::new(),
                 active: BTreeSet::new(),
+                journals: BTreeSet::new(),
                 removed: Vec::new(),
                 released: VecDeque::new(),
                 pages: PageStates::new(),
@@ -159,7 +162,23 @@ impl FileTable {
 
     /// Adds a file with the unsaved work of an earlier daemon.
     pub(crate) fn insert(&self, file: Arc<File>) {
-        self.files.lock().known.insert(file.ino, file);
+        let (ino, work) = (file.ino, file.view().working.unsaved());
+        self.files.lock().known.insert(ino, file);
+        work.inspect(|work| self.record_name(ino, &work.header.owner.path));
+    }
+
+    /// Records the name or path under which a file is written.
+    fn record_name(&self, ino: Ino, name: &[u8]) {
+        if sqlite::database_of_journal(name).is_some() {
+            self.files.lock().journals.insert(ino);
+        }
+    }
+
+    /// The files that may be SQLite journals.
+    pub(crate) fn journals(&self) -> Vec<Arc<File>> {
+        let Files { journals, known, .. } = &mut *self.files.lock();
+        journals.retain(|ino| known.contains_key(ino));
+        journals.iter().map(|ino| Arc::clone(&known[ino])).collect()
     }
 
     /// Records that the kernel has pages from an earlier daemon.
@@ -245,6 +264,7 @@ impl FileTable {
             handle.base.get_or_init(|| rollbacks.add(ino, fh, flags, self.client.table()).into());
             rollbacks.saw(ino, version);
             if let Some(place) = self.client.metadata.last_place(ino) {
+                self.record_name(ino, place.1.as_bytes());
                 handle.file.lock().place = Some(place);
             }
         }

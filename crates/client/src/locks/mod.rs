@@ -2,13 +2,20 @@
 //!
 //! The server grants the locks; this module only tracks them, split and merged as in fcntl(2).
 
+mod detached;
+mod record;
+
 use crate::handover::{self, Key, Loss, Table};
 use crate::types::RecordLock;
 use dfs_core::Ino;
 use dfs_core::lock::Kind;
+use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_proto::{convert, v1};
+use record::Record;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
 const HELD: handover::Kind = handover::Kind::Locks;
@@ -49,6 +56,30 @@ struct Locks {
     /// Owners that may hold further locks, because a request was interrupted while the server was
     /// unreachable, or would convert a flock.
     doubtful: BTreeSet<(Ino, u64, Kind)>,
+    /// Present on a kernel mount.
+    record: Option<Record>,
+}
+
+impl Locks {
+    /// One lock that spans the exclusive locks of an owner, held or lost.
+    fn exclusive_span(&self, key: (Ino, u64)) -> Option<HeldRange> {
+        let all = self.held.get(&key).into_iter().chain(self.lost.get(&key)).flatten();
+        all.copied().filter(|it| it.exclusive).reduce(|a, b| HeldRange {
+            range: Range::new(a.range.start.min(b.range.start), a.range.end.max(b.range.end)),
+            ..a
+        })
+    }
+
+    /// The exclusive locks that ended with earlier mounts.
+    fn earlier(&self) -> impl Iterator<Item = (Ino, HeldRange)> {
+        let entries = self.record.iter().flat_map(Record::earlier);
+        entries.map(|it| (Ino(it.lock.ino), HeldRange::new(&claimed(&it.lock), false)))
+    }
+}
+
+fn claimed(lock: &v1::ReclaimLock) -> RecordLock {
+    let v1::ReclaimLock { owner, pid, exclusive, start, end, .. } = *lock;
+    RecordLock { owner, kind: convert::lock_kind_from(lock.kind()), pid, exclusive, start, end }
 }
 
 /// The bytes of a record lock; the last possible byte of a file stands for infinity.
@@ -65,15 +96,41 @@ impl HeldLocks {
         let load = |list| {
             let (locks, all) = (HeldLocks::default(), table.all::<v1::ReclaimReq>(list));
             for lock in all.into_iter().flat_map(|(_, entry)| entry.locks) {
-                let v1::ReclaimLock { ino, owner, pid, exclusive, start, end, .. } = lock;
-                let kind = convert::lock_kind_from(lock.kind());
-                let record = RecordLock { owner, kind, pid, exclusive, start, end };
-                locks.add(Ino(ino), &record, lock.one_client);
+                locks.add(Ino(lock.ino), &claimed(&lock), lock.one_client);
             }
             std::mem::take(&mut locks.all().held)
         };
         let locks = Mutex::new(Locks { held: load(HELD), lost: load(LOST), ..Locks::default() });
         HeldLocks { locks, table, ..HeldLocks::default() }
+    }
+
+    /// Reads the locks that earlier mounts have recorded in a cache, and starts recording there.
+    pub(crate) fn open_record(&self, cache: &Path, device: &str) -> io::Result<()> {
+        let mut all = self.all();
+        all.record = Some(Record::open(cache, device, |key| all.exclusive_span(key).is_some())?);
+        Ok(())
+    }
+
+    /// Updates the record after a change of an owner's locks on the file at `place`.
+    pub(crate) fn record(&self, ino: Ino, owner: u64, place: Option<(Ino, Name)>) {
+        let mut all = self.all();
+        match (all.exclusive_span((ino, owner)), &mut all.record) {
+            (Some(span), Some(record)) => record.put(span.claim(ino, owner), place),
+            (None, Some(record)) => record.remove((ino, owner)),
+            (_, None) => {}
+        }
+    }
+
+    /// The directory and name under which a file was locked on an earlier mount.
+    pub(crate) fn earlier_place(&self, ino: Ino) -> Option<(Ino, Name)> {
+        self.all().record.as_ref()?.earlier().find(|it| it.lock.ino == ino.0)?.place()
+    }
+
+    /// Whether [`lost_exclusive`](Self::lost_exclusive) is right about an inode. No request reports
+    /// a close on an earlier mount, so this inspects the holders.
+    pub(crate) fn confirm_lost(&self, ino: Ino) -> bool {
+        self.all().record.iter_mut().for_each(|record| record.revalidate(ino));
+        self.lost_exclusive().contains(&ino)
     }
 
     /// Updates the entry of an owner's locks in a list of the table.
@@ -95,11 +152,10 @@ impl HeldLocks {
     /// Records a granted lock, replacing the owner's locks in the range. `one_client`: it is shared
     /// only within this mount.
     pub fn add(&self, ino: Ino, lock: &RecordLock, one_client: bool) {
-        let (range, RecordLock { exclusive, pid, .. }) = (range_of(lock), *lock);
         let mut all = self.all();
         let held = all.held.entry((ino, lock.owner)).or_default();
-        cut(held, range, lock.kind);
-        held.push(HeldRange { range, kind: lock.kind, exclusive, one_client, pid });
+        cut(held, range_of(lock), lock.kind);
+        held.push(HeldRange::new(lock, one_client));
         self.save(HELD, (ino, lock.owner), held);
         self.release(LOST, &mut all.lost, ino, lock);
     }
@@ -143,7 +199,7 @@ impl HeldLocks {
     /// Whether no program relies on a lock, held or lost.
     pub(crate) fn is_empty(&self) -> bool {
         let all = self.all();
-        all.held.is_empty() && all.lost.is_empty()
+        all.held.is_empty() && all.lost.is_empty() && all.earlier().next().is_none()
     }
 
     /// Whether a program relies on an exclusive lock on the inode, held or lost.
@@ -157,15 +213,18 @@ impl HeldLocks {
     pub(crate) fn lost_exclusive(&self) -> Vec<Ino> {
         let all = self.all();
         let lost = all.lost.iter().filter(|(_, ranges)| ranges.iter().any(|it| it.exclusive));
-        lost.filter(|(owner, _)| !all.closing.contains(owner)).map(|((ino, _), _)| *ino).collect()
+        let lost = lost.filter(|(owner, _)| !all.closing.contains(owner));
+        lost.map(|((ino, _), _)| *ino).chain(all.earlier().map(|(ino, _)| ino)).collect()
     }
 
     /// Whether the owner's locks let it write despite the lost exclusive locks on the inode.
     pub(crate) fn supersedes_lost(&self, ino: Ino, owner: u64) -> bool {
         let all = self.all();
         let held = all.held.get(&(ino, owner)).map_or(&[][..], Vec::as_slice);
-        let mut lost = all.lost.range((ino, 0)..=(ino, u64::MAX)).flat_map(|(_, ranges)| ranges);
-        lost.all(|lost| !lost.exclusive || held.iter().any(|held| held.supersedes(lost)))
+        let lost = all.lost.range((ino, 0)..=(ino, u64::MAX)).flat_map(|(_, ranges)| ranges);
+        let earlier = all.earlier().filter(|(of, _)| *of == ino).map(|(_, lock)| lock);
+        let mut lost = lost.copied().chain(earlier);
+        lost.all(|lost| !lost.exclusive || held.iter().any(|held| held.supersedes(&lost)))
     }
 
     /// Whether the owner has lost a lock on the inode, and has not released it.
@@ -241,10 +300,14 @@ impl HeldLocks {
 }
 
 impl HeldRange {
-    /// The process that has lost a range must lock all of it again. Others do not rely on it.
+    fn new(lock: &RecordLock, one_client: bool) -> HeldRange {
+        let RecordLock { kind, exclusive, pid, .. } = *lock;
+        HeldRange { range: range_of(lock), kind, exclusive, one_client, pid }
+    }
+
+    /// Any process may be working for the former holder, so each must lock all of the lost range.
     fn supersedes(&self, lost: &HeldRange) -> bool {
-        let covers = self.range.start <= lost.range.start && lost.range.end <= self.range.end;
-        self.exclusive && self.kind.meets(lost.kind) && (covers || self.pid != lost.pid)
+        self.exclusive && self.kind.meets(lost.kind) && self.range.covers(lost.range)
     }
 
     fn claim(&self, ino: Ino, owner: u64) -> v1::ReclaimLock {
@@ -318,7 +381,8 @@ mod tests {
             (RecordLock { kind: Kind::Flock, ..same }, false),
             (RecordLock { start: 1, ..same }, false),
             (RecordLock { end: 8, ..same }, false),
-            (RecordLock { start: 10, end: 19, pid: 2, ..same }, true),
+            (RecordLock { start: 10, end: 19, pid: 2, ..same }, false),
+            (RecordLock { end: 19, pid: 2, ..same }, true),
         ] {
             locks.add(Ino(2), &new, false);
             assert_eq!(locks.supersedes_lost(Ino(2), 8), expected, "{new:?}");
