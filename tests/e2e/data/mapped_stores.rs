@@ -104,10 +104,12 @@ fn regression_mapped_page_of_a_killed_daemon_does_not_undo_a_remote_write() {
                 mapping.sync().unwrap();
                 assert_eq!(read_at(&b, 0, 4), store, "{name}");
             }
+            file.lock().unwrap();
             mapping.put(0, b"S");
             keeper.kill();
             write_at(&b.at("f"), 2, b"R");
-            let is_saved = mapping.sync().is_ok();
+            let is_saved = file.unlock().is_ok();
+            assert_eq!(mapping.sync().is_ok(), is_saved, "{name}");
             assert_eq!(read_at(&b, 0, 4), if is_saved { b"S.R." } else { b"..R." }, "{name}");
             let recovered = RecoveryArea::of(&a.cache().join("recovered"));
             wait::until_true(LIMIT, "the store is kept", || is_saved || recovered.count() == 1);
@@ -180,10 +182,13 @@ fn regression_unlocking_commits_mapped_stores() {
         }),
     ];
     world::run(LIMIT, move |w| {
-        let (_server, a, b) = w.two_mounts();
-        for (name, lock, unlock) in locks {
+        let (server, a, b) = w.two_mounts();
+        let [c, d] =
+            ["c", "d"].map(|it| w.mount_builder(&server, it).option("mode=strict").start());
+        let cases = locks.into_iter().flat_map(|it| [(it, [&a, &b]), (it, [&c, &d])]);
+        for ((name, lock, unlock), mounts) in cases {
             std::fs::write(a.at(name), [0; 4096]).unwrap();
-            let mut counters = [&a, &b].map(|mount| {
+            let mut counters = mounts.map(|mount| {
                 let file = sys::open(&mount.at(name), libc::O_RDWR).unwrap();
                 (Mapping::new(&file, 4096, Sharing::Shared, false).unwrap(), file)
             });

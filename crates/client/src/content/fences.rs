@@ -71,6 +71,7 @@ impl Content {
     /// Makes the kernel write back the stores through mappings in `range`, before its lock is
     /// released. That needs the pages to be dropped, so the rest of the file is left alone.
     pub(crate) async fn write_back_pages(&self, ino: Ino, range: Range) {
+        self.tokens.write_back_pages(ino, range).await;
         let Some(file) = self.services.files.find(ino) else { return };
         let range = range.intersect(Range::new(0, file.view().working.size()));
         if !range.is_empty() && file.lock().read_writers > 0 {

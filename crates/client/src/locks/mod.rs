@@ -29,6 +29,8 @@ struct HeldRange {
     exclusive: bool,
     one_client: bool,
     pid: u32,
+    /// A mapped page in the range was refused, and no unlock has reported that.
+    has_refusal: bool,
 }
 
 /// Held locks by inode and owner. One owner's locks of interacting kinds never overlap.
@@ -196,6 +198,21 @@ impl HeldLocks {
         }
     }
 
+    /// Records that mapped pages were not saved.
+    pub(crate) fn mark_refused(&self, ino: Ino, pages: Range) {
+        let mut all = self.all();
+        let held = all.held.range_mut((ino, 0)..=(ino, u64::MAX)).flat_map(|(_, ranges)| ranges);
+        held.for_each(|it| it.has_refusal |= it.exclusive && it.range.overlaps(pages));
+    }
+
+    /// Returns true once if that has happened under the locks that `lock` ends.
+    pub(crate) fn take_refusal(&self, ino: Ino, lock: &RecordLock) -> bool {
+        let mut all = self.all();
+        let held = all.held.get_mut(&(ino, lock.owner)).into_iter().flatten();
+        held.filter(|it| it.kind.meets(lock.kind) && it.range.overlaps(range_of(lock)))
+            .fold(false, |found, it| found | std::mem::take(&mut it.has_refusal))
+    }
+
     /// Whether no program relies on a lock, held or lost.
     pub(crate) fn is_empty(&self) -> bool {
         let all = self.all();
@@ -302,7 +319,7 @@ impl HeldLocks {
 impl HeldRange {
     fn new(lock: &RecordLock, one_client: bool) -> HeldRange {
         let RecordLock { kind, exclusive, pid, .. } = *lock;
-        HeldRange { range: range_of(lock), kind, exclusive, one_client, pid }
+        HeldRange { range: range_of(lock), kind, exclusive, one_client, pid, has_refusal: false }
     }
 
     /// Any process may be working for the former holder, so each must lock all of the lost range.

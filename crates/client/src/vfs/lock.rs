@@ -92,16 +92,13 @@ impl Vfs {
         wait: bool,
     ) -> Result<()> {
         let ends_exclusive = (unlock || !lock.exclusive) && self.client.locks.exclusive(ino, lock);
-        // No other mount reads a WAL index while it is in use here.
-        if ends_exclusive && !self.client.locks.has_one_client_lock(ino, lock.owner) {
-            self.content.write_back_pages(ino, range_of(lock)).await;
-        }
+        let stored = if ends_exclusive { self.save_stores(ino, lock).await } else { Ok(()) };
         if unlock {
-            return self.unlock(creds, ino, lock).await;
+            return self.unlock(creds, ino, lock).await.and(stored);
         }
         lost_locks::refuse_stores(&self.content.services, ino, lock).await;
         if ends_exclusive {
-            self.release_fence(ino).await?;
+            self.release_fence(ino).await.and(stored)?;
         }
         if lock.kind == Kind::Flock && self.client.locks.changes(ino, lock) {
             // The old lock is lost unless the new one is granted immediately (flock(2)).
@@ -149,6 +146,19 @@ impl Vfs {
         match self.content.services.files.lock_losses(ino) == losses {
             true => Ok(()),
             false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
+        }
+    }
+
+    /// Has the kernel write back the mapped stores under an exclusive lock that ends.
+    async fn save_stores(&self, ino: Ino, lock: &RecordLock) -> Result<()> {
+        // No other mount reads a WAL index while it is in use here.
+        if self.client.locks.has_one_client_lock(ino, lock.owner) {
+            return Ok(());
+        }
+        self.content.write_back_pages(ino, range_of(lock)).await;
+        match self.client.locks.take_refusal(ino, lock) {
+            true => Err(FsError::new(Code::Io, "mapped stores are in the recovery area")),
+            false => Ok(()),
         }
     }
 

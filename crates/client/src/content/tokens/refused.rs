@@ -72,6 +72,9 @@ impl Refused {
         runs: &[(u64, impl AsRef<[u8]>)],
         error: &FsError,
     ) {
+        for (offset, data) in runs {
+            self.client.locks.mark_refused(ino, Range::of_len(*offset, data.as_ref().len() as u64));
+        }
         let new = self.new_entry(ino, uid, error).await;
         let mut files = self.files.lock();
         let missing = files.entry(ino).or_insert_with(|| Missing::new(error));

@@ -231,16 +231,21 @@ impl Tokens {
         !self.refused.is_empty() || !self.files.lock().is_empty()
     }
 
+    /// Commits the mapped stores in a range, if the inode is open in strict mode.
+    pub(crate) async fn write_back_pages(&self, ino: Ino, range: Range) {
+        if self.find(ino).is_some_and(|file| file.state().has_pages) {
+            // The kernel writes dirty pages back before it drops them.
+            let (done, dropped) = oneshot::channel();
+            self.client.kernel.forget_pages(ino, range, Box::new(|| _ = done.send(())));
+            let _ = dropped.await;
+        }
+    }
+
     /// Commits mapped pages and buffered writes. Also fails if any were refused earlier, or lost
     /// while the file was open.
     pub(crate) async fn save_complete(self: &Arc<Self>, ino: Ino) -> Result<()> {
         let Some(file) = self.find(ino) else { return self.refused.check(ino) };
-        if file.state().has_pages {
-            // The kernel writes dirty pages back before it drops them.
-            let (done, dropped) = oneshot::channel();
-            self.client.kernel.forget_pages(ino, Range::ALL, Box::new(|| _ = done.send(())));
-            let _ = interrupt::wait(dropped).await?;
-        }
+        interrupt::wait(self.write_back_pages(ino, Range::ALL)).await?;
         self.flush(&file).await?;
         self.refused.check(ino)?;
         if file.losses() > 0 { Err(lost(ino)) } else { Ok(()) }
