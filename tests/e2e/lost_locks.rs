@@ -313,7 +313,8 @@ fn regression_database_that_keeps_its_lease_is_not_saved_without_its_journal() {
 fn regression_lock_of_a_replaced_mount_counts_as_lost_until_its_file_is_closed() {
     world::run(LIMIT, |w| {
         let (server, mut a, b) = w.two_mounts_with_short_sessions();
-        sh(w, &server, "touch b/flock b/fcntl b/fcntl-journal b/unlocked b/other");
+        sh(w, &server, "touch b/flock b/fcntl b/fcntl-journal b/unlocked b/other b/mapped b/next");
+        let mapping = Mapping::new(&locked(&a.at("mapped")), 1, Sharing::Shared, false).unwrap();
         let (flock, unlocked) = (locked(&a.at("flock")), locked(&a.at("unlocked")));
         unlocked.unlock().unwrap();
         let fcntl = sys::open(&a.at("fcntl"), O_RDWR).unwrap();
@@ -331,8 +332,13 @@ fn regression_lock_of_a_replaced_mount_counts_as_lost_until_its_file_is_closed()
         }
         locked(&a.at("flock")).write_all_at(b"er", 3).unwrap();
         assert_eq!(fs::read(b.at("flock")).unwrap(), b"newer");
-        drop((flock, fcntl));
-        for name in ["fcntl-journal", "fcntl", "flock", "unlocked"] {
+        fs::rename(b.at("next"), b.at("flock")).unwrap();
+        for name in ["mapped", "flock"] {
+            assert_eq!(fs::write(a.at(name), "x").unwrap_err().raw_os_error(), Some(EIO), "{name}");
+            locked(&a.at(name)).write_all_at(b"x", 0).unwrap();
+        }
+        drop((flock, fcntl, mapping));
+        for name in ["fcntl-journal", "fcntl", "flock", "mapped", "unlocked"] {
             fs::write(a.at(name), "later").unwrap();
             assert_eq!(fs::read(b.at(name)).unwrap(), b"later");
         }

@@ -53,10 +53,13 @@ pub(super) fn fail_handles(services: &Services, ino: Ino) {
 pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
     for ino in services.client.locks.lost_exclusive() {
         let locked = place_of(services, ino);
+        // The next holder may have replaced the file.
+        let is_locked =
+            |other| other == ino || locked.is_some() && place_of(services, other) == locked;
         let is_covered = |subject: &Subject| match (subject, &locked) {
-            (Subject::Inode(other), _) if *other == ino => true,
-            (Subject::Locked(other, owner), _) if *other == ino => {
-                !services.client.locks.supersedes_lost(ino, *owner)
+            (Subject::Inode(other), _) if is_locked(*other) => true,
+            (Subject::Locked(other, owner), _) if is_locked(*other) => {
+                !services.client.locks.supersedes_lost(ino, (*other, *owner))
             }
             (Subject::Inode(other) | Subject::Locked(other, _), Some(it)) => {
                 place_of(services, *other).is_some_and(|place| is_same_database(&place, it))

@@ -1,4 +1,4 @@
-//! Finds the files that processes still have open on detached mounts (proc(5)).
+//! Finds the files that processes still have open or mapped on detached mounts (proc(5)).
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use std::collections::HashSet;
@@ -12,11 +12,15 @@ pub(super) fn processes() -> impl Iterator<Item = u32> {
     numbers_in("/proc".to_owned())
 }
 
-/// The open files of a process that are outside its mount table. None if it cannot be inspected.
+/// The files of a process that are outside its mount table. None if it cannot be inspected.
 pub(super) fn files_of(pid: u32) -> HashSet<FileId> {
-    let Ok(table) = fs::read(format!("/proc/{pid}/mountinfo")) else { return HashSet::new() };
-    let table = String::from_utf8_lossy(&table);
-    let attached: HashSet<_> = table.lines().filter_map(|line| line.split(' ').next()).collect();
+    let read = |name| {
+        Some(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{name}")).ok()?).into_owned())
+    };
+    let Some(table) = read("mountinfo") else { return HashSet::new() };
+    let column =
+        |n| table.lines().filter_map(|line| line.split(' ').nth(n)).collect::<HashSet<_>>();
+    let (attached, devices) = (column(0), column(2));
     let inspect = |fd| {
         let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;
         if attached.contains(info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim()) {
@@ -27,7 +31,17 @@ pub(super) fn files_of(pid: u32) -> HashSet<FileId> {
         let file = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
         Some((format!("{}:{}", file.stx_dev_major, file.stx_dev_minor), file.stx_ino))
     };
-    numbers_in(format!("/proc/{pid}/fd")).filter_map(inspect).collect()
+    let maps = read("maps").unwrap_or_default();
+    let mapped = maps.lines().filter_map(mapped_file).filter(|it| !devices.contains(&*it.0));
+    numbers_in(format!("/proc/{pid}/fd")).filter_map(inspect).chain(mapped).collect()
+}
+
+/// Parses a line such as `7f00-7f10 rw-s 00000000 00:2a 17 /file`.
+fn mapped_file(line: &str) -> Option<FileId> {
+    let mut fields = line.split(' ').skip(3);
+    let (major, minor) = fields.next()?.split_once(':')?;
+    let [major, minor] = [major, minor].map(|it| u32::from_str_radix(it, 16).ok());
+    Some((format!("{}:{}", major?, minor?), fields.next()?.parse().ok()?))
 }
 
 fn numbers_in(directory: String) -> impl Iterator<Item = u32> {

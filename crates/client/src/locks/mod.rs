@@ -234,10 +234,10 @@ impl HeldLocks {
         lost.map(|((ino, _), _)| *ino).chain(all.earlier().map(|(ino, _)| ino)).collect()
     }
 
-    /// Whether the owner's locks let it write despite the lost exclusive locks on the inode.
-    pub(crate) fn supersedes_lost(&self, ino: Ino, owner: u64) -> bool {
+    /// Whether an owner's locks on a file let it write despite the lost exclusive locks on `ino`.
+    pub(crate) fn supersedes_lost(&self, ino: Ino, owner: (Ino, u64)) -> bool {
         let all = self.all();
-        let held = all.held.get(&(ino, owner)).map_or(&[][..], Vec::as_slice);
+        let held = all.held.get(&owner).map_or(&[][..], Vec::as_slice);
         let lost = all.lost.range((ino, 0)..=(ino, u64::MAX)).flat_map(|(_, ranges)| ranges);
         let earlier = all.earlier().filter(|(of, _)| *of == ino).map(|(_, lock)| lock);
         let mut lost = lost.copied().chain(earlier);
@@ -402,9 +402,9 @@ mod tests {
             (RecordLock { end: 19, pid: 2, ..same }, true),
         ] {
             locks.add(Ino(2), &new, false);
-            assert_eq!(locks.supersedes_lost(Ino(2), 8), expected, "{new:?}");
+            assert_eq!(locks.supersedes_lost(Ino(2), (Ino(2), 8)), expected, "{new:?}");
             locks.remove(Ino(2), &new);
-            assert!(!locks.supersedes_lost(Ino(2), 8));
+            assert!(!locks.supersedes_lost(Ino(2), (Ino(2), 8)));
         }
     }
 

@@ -4,17 +4,23 @@
 //! counts as lost until it closes its old descriptor. No program outlives the machine, so the file
 //! is never synced.
 
-use super::detached::{self, FileId};
+use super::detached;
 use dfs_core::Ino;
 use dfs_core::lock::Kind;
 use dfs_core::name::Name;
 use dfs_proto::{convert, v1};
 use prost::Message;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+/// The longest wait for a search. Inspecting a process can block while that waits for this mount.
+const SEARCH_WAIT: Duration = Duration::from_secs(1);
 
 /// The size of a slot, which has a length-delimited [`Entry`]. The length 0 marks a free one.
 const SLOT: usize = 512;
@@ -41,15 +47,13 @@ impl Entry {
     }
 
     /// Any process can have inherited the lock of an open file.
-    fn may_belong_to(&self, pid: u32, files: &HashSet<FileId>) -> bool {
-        let is_inheritable = convert::lock_kind_from(self.lock.kind()) != Kind::Process;
-        (is_inheritable || self.lock.pid == pid)
-            && files.contains(&(self.device.clone(), self.lock.ino))
+    fn may_belong_to(&self, pid: u32) -> bool {
+        convert::lock_kind_from(self.lock.kind()) != Kind::Process || self.lock.pid == pid
     }
 }
 
 /// A lock of an earlier mount.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Earlier {
     slot: usize,
     entry: Entry,
@@ -64,6 +68,8 @@ pub(super) struct Record {
     /// The slots and entries of this mount, by inode and owner.
     own: HashMap<(Ino, u64), (usize, Entry)>,
     earlier: Vec<Earlier>,
+    /// The result of a running search: a holder for each of `earlier`.
+    search: Option<Receiver<Vec<Option<u32>>>>,
     free: Vec<usize>,
     has_failed: bool,
 }
@@ -80,8 +86,9 @@ impl Record {
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut file = options.open(cache.join("locks"))?;
         file.read_to_end(&mut bytes)?;
-        let (own, earlier, free, has_failed) = Default::default();
-        let mut record = Record { file, device: device.to_owned(), own, earlier, free, has_failed };
+        let (own, earlier, search, free, has_failed) = Default::default();
+        let mut record =
+            Record { file, device: device.to_owned(), own, earlier, search, free, has_failed };
         for (slot, bytes) in bytes.chunks(SLOT).enumerate() {
             let entry = Entry::decode_length_delimited(bytes).unwrap_or_default();
             let key = (Ino(entry.lock.ino), entry.lock.owner);
@@ -129,17 +136,32 @@ impl Record {
 
     /// Drops those on an inode if no process relies on them any more.
     pub(super) fn revalidate(&mut self, ino: Ino) {
-        let mut locks = self.earlier.iter().filter(|it| it.entry.lock.ino == ino.0);
-        if !locks.all(|it| it.entry.may_belong_to(it.holder, &detached::files_of(it.holder))) {
+        if self.earlier().any(|it| it.lock.ino == ino.0) {
             self.search_holders();
         }
     }
 
+    /// All locks stay if the search fails or takes long. The next call continues it.
     fn search_holders(&mut self) {
-        let open = Vec::from_iter(detached::processes().map(|pid| (pid, detached::files_of(pid))));
-        for lock in std::mem::take(&mut self.earlier) {
-            match open.iter().find(|(pid, files)| lock.entry.may_belong_to(*pid, files)) {
-                Some(&(holder, _)) => {
+        let search = self.search.take().unwrap_or_else(|| {
+            let ((result, search), locks) = (mpsc::sync_channel(1), self.earlier.clone());
+            let thread = thread::Builder::new().name("dfs-holders".to_owned());
+            if let Err(error) = thread.spawn(move || result.send(holders(&locks))) {
+                tracing::warn!(%error, "cannot search for the holders of lost locks");
+            }
+            search
+        });
+        match search.recv_timeout(SEARCH_WAIT) {
+            Ok(holders) => self.set_holders(holders),
+            Err(RecvTimeoutError::Timeout) => self.search = Some(search),
+            Err(RecvTimeoutError::Disconnected) => {}
+        }
+    }
+
+    fn set_holders(&mut self, holders: Vec<Option<u32>>) {
+        for (lock, holder) in std::mem::take(&mut self.earlier).into_iter().zip(holders) {
+            match holder {
+                Some(holder) => {
                     if holder != lock.holder {
                         let name = lock.entry.name.escape_ascii();
                         tracing::warn!(pid = holder, %name, "a program has lost its lock with an earlier mount, and must close the file");
@@ -164,4 +186,17 @@ impl Record {
             tracing::warn!(%error, "cannot record a lock for the next mount");
         }
     }
+}
+
+/// A process that still relies on each lock, if there is one.
+fn holders(locks: &[Earlier]) -> Vec<Option<u32>> {
+    let (processes, mut files) = (Vec::from_iter(detached::processes()), HashMap::new());
+    let holder = |Earlier { entry, holder, .. }: &Earlier| {
+        let file = (entry.device.clone(), entry.lock.ino);
+        [holder].into_iter().chain(&processes).copied().find(|&pid| {
+            entry.may_belong_to(pid)
+                && files.entry(pid).or_insert_with(|| detached::files_of(pid)).contains(&file)
+        })
+    };
+    locks.iter().map(holder).collect()
 }
