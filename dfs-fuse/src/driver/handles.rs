@@ -97,6 +97,15 @@ pub fn release(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
     let all = call.driver.lock_owners.clone();
     let work = async move {
         let released = released.unwrap_or_else(|| vfs.release(fh));
+        if !owners.is_empty() && !all.take_flushed(fh) && vfs.may_have_stores(ino) {
+            // The kernel limits releases and page writes together, so the reply must not wait.
+            owners.iter().for_each(|owner| all.begin_late_close(ino, *owner));
+            tokio::spawn(async move {
+                release_unflushed(&vfs, &all, ino, fh, owners.clone()).await;
+                owners.iter().for_each(|owner| all.end_late_close(ino, *owner));
+            });
+            return released;
+        }
         released.and(release_owners(&vfs, &all, ino, fh, owners).await)
     };
     call.serve(reply, work, |reply, ()| reply.ok());
@@ -120,11 +129,19 @@ async fn release_owners(
 /// Releases the locks of the handles that an earlier daemon has closed.
 pub(super) async fn release_inherited_locks(vfs: Arc<Vfs>, all: Arc<Owners>) {
     for (ino, fh) in all.handles() {
-        if vfs.may_lock(fh).is_err_and(|error| error.code == Code::BadHandle)
-            && let Err(error) = release_owners(&vfs, &all, ino, fh, all.released(ino, fh)).await
-        {
-            tracing::warn!(inode = %ino, %error, "cannot release the locks of a closed file");
+        if vfs.may_lock(fh).is_err_and(|error| error.code == Code::BadHandle) {
+            release_unflushed(&vfs, &all, ino, fh, all.released(ino, fh)).await;
         }
+    }
+}
+
+/// Like [`release_owners`], if the kernel may still have mapped stores from under those locks.
+async fn release_unflushed(vfs: &Arc<Vfs>, all: &Owners, ino: Ino, fh: u64, owners: BTreeSet<u64>) {
+    for owner in &owners {
+        vfs.write_back_locked(ino, *owner).await;
+    }
+    if let Err(error) = release_owners(vfs, all, ino, fh, owners).await {
+        tracing::warn!(inode = %ino, %error, "cannot release the locks of a closed file");
     }
 }
 

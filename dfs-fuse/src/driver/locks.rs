@@ -35,7 +35,7 @@ const REMEMBERED: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub struct Owners(Mutex<OwnerTable>, Table, LateCloses);
 
-/// The inodes and owners of the closes that have returned before a takeover, and run after it.
+/// The inodes and owners of the closes that have returned, and await a takeover or a write-back.
 type LateCloses = watch::Sender<Vec<(Ino, u64)>>;
 
 #[derive(Debug, Default)]
@@ -43,6 +43,8 @@ struct OwnerTable {
     /// Owners that locked an inode through a handle and have not closed it. An owner that remains
     /// at release is the open file itself, or a process that closed without FLUSH.
     through: BTreeMap<(Ino, u64), BTreeSet<u64>>,
+    /// Those of the handles for which the kernel has sent FLUSH, and so writes mapped stores back.
+    flushed: BTreeSet<u64>,
     inodes: LockedInodes,
 }
 
@@ -111,9 +113,16 @@ impl Owners {
 
     /// The process `owner` closed a descriptor of `fh`, and so loses its locks.
     pub fn closed(&self, ino: Ino, fh: u64, owner: u64) {
-        if let Some(owners) = self.0.lock().through.get_mut(&(ino, fh)) {
+        let mut all = self.0.lock();
+        if let Some(owners) = all.through.get_mut(&(ino, fh)) {
             owners.remove(&owner);
+            all.flushed.insert(fh);
         }
+    }
+
+    /// Whether a released handle with locks was closed with FLUSH.
+    pub(super) fn take_flushed(&self, fh: u64) -> bool {
+        self.0.lock().flushed.remove(&fh)
     }
 
     pub(super) fn begin_late_close(&self, ino: Ino, owner: u64) {

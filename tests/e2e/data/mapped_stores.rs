@@ -204,6 +204,25 @@ fn regression_unlocking_commits_mapped_stores() {
 }
 
 #[test]
+fn regression_closing_a_read_only_lock_commits_mapped_stores() {
+    world::run(LIMIT, |w| {
+        let (server, default, b) = w.two_mounts();
+        let strict = w.mount_builder(&server, "strict").option("mode=strict").start();
+        for a in [&default, &strict] {
+            std::fs::write(b.at("f"), ".").unwrap();
+            let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+            let mut mapping = Mapping::new(&file, 1, Sharing::Shared, false).unwrap();
+            let [first, next] = [a, &b].map(|mount| File::open(mount.at("f")).unwrap());
+            first.lock().unwrap();
+            mapping.put(0, b"S");
+            drop(first);
+            next.lock().unwrap();
+            assert_eq!(at(&next, 0, 1), b"S");
+        }
+    });
+}
+
+#[test]
 fn reader_of_a_cached_file_sees_every_write_on_its_mount() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();

@@ -82,6 +82,8 @@ pub enum Kind {
     MappedPage = 31,
     /// Likewise, with the stores that are being committed.
     StoredPage = 32,
+    /// By inode and owner: present if an unlock must report a refused page.
+    RefusedPage = 33,
 }
 
 /// Identifies an entry. Unused numbers are 0.

@@ -19,6 +19,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
 const HELD: handover::Kind = handover::Kind::Locks;
+const REFUSED: handover::Kind = handover::Kind::RefusedPage;
 const LOST: handover::Kind = handover::Kind::LostLocks;
 
 /// A held lock on a half-open range.
@@ -102,7 +103,12 @@ impl HeldLocks {
             }
             std::mem::take(&mut locks.all().held)
         };
-        let locks = Mutex::new(Locks { held: load(HELD), lost: load(LOST), ..Locks::default() });
+        let mut held: ByOwner = load(HELD);
+        for (Key(_, ino, owner), ()) in table.all(REFUSED) {
+            let ranges = held.get_mut(&(Ino(ino), owner)).into_iter().flatten();
+            ranges.for_each(|it| it.has_refusal = it.exclusive);
+        }
+        let locks = Mutex::new(Locks { held, lost: load(LOST), ..Locks::default() });
         HeldLocks { locks, table, ..HeldLocks::default() }
     }
 
@@ -137,6 +143,12 @@ impl HeldLocks {
 
     /// Updates the entry of an owner's locks in a list of the table.
     fn save(&self, list: handover::Kind, (ino, owner): (Ino, u64), held: &[HeldRange]) {
+        if list == HELD {
+            match (held.iter().any(|it| it.has_refusal), Key(REFUSED, ino.0, owner)) {
+                (true, key) => self.table.put(key, || ()),
+                (false, key) => self.table.remove(key),
+            }
+        }
         let key = Key(list, ino.0, owner);
         let locks = || held.iter().map(|held| held.claim(ino, owner)).collect();
         match held.is_empty() {
@@ -201,8 +213,11 @@ impl HeldLocks {
     /// Records that mapped pages were not saved.
     pub(crate) fn mark_refused(&self, ino: Ino, pages: Range) {
         let mut all = self.all();
-        let held = all.held.range_mut((ino, 0)..=(ino, u64::MAX)).flat_map(|(_, ranges)| ranges);
-        held.for_each(|it| it.has_refusal |= it.exclusive && it.range.overlaps(pages));
+        for (owner, held) in all.held.range_mut((ino, 0)..=(ino, u64::MAX)) {
+            held.iter_mut()
+                .for_each(|it| it.has_refusal |= it.exclusive && it.range.overlaps(pages));
+            self.save(HELD, *owner, held);
+        }
     }
 
     /// Returns true once if that has happened under the locks that `lock` ends.
@@ -406,6 +421,21 @@ mod tests {
             locks.remove(Ino(2), &new);
             assert!(!locks.supersedes_lost(Ino(2), (Ino(2), 8)));
         }
+    }
+
+    #[test]
+    fn regression_successor_reports_a_refused_page_at_the_unlock() {
+        let table = Table::open(tempfile::tempfile().unwrap()).unwrap();
+        let (locks, first) = (HeldLocks::new(table.clone()), lock(0, 9, true));
+        let successor_reports = || HeldLocks::new(table.clone()).take_refusal(Ino(2), &first);
+        locks.add(Ino(2), &first, false);
+        locks.mark_refused(Ino(2), Range::new(4096, 8192));
+        assert!(!successor_reports());
+        locks.mark_refused(Ino(2), Range::new(0, 4096));
+        assert!(successor_reports());
+        locks.remove(Ino(2), &first);
+        locks.add(Ino(2), &first, false);
+        assert!(!successor_reports());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use crate::content::lost_locks;
 use crate::locks::range_of;
 use dfs_core::access::Credentials;
 use dfs_core::lock::Kind;
+use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 
@@ -177,13 +178,25 @@ impl Vfs {
         current
     }
 
+    /// Whether the file is open in a way that allows a writable mapping.
+    pub fn may_have_stores(&self, ino: Ino) -> bool {
+        let file = self.content.services.files.find(ino);
+        file.is_some_and(|file| file.lock().read_writers > 0) || self.content.tokens.has_pages(ino)
+    }
+
+    /// Has the kernel write mapped stores back if `owner` has an exclusive lock. This must precede
+    /// [`release_locks`](Self::release_locks) for a close without a flush.
+    pub async fn write_back_locked(&self, ino: Ino, owner: u64) {
+        if self.client.locks.exclusive(ino, &all_locks(owner)) {
+            self.content.write_back_pages(ino, Range::ALL).await;
+        }
+    }
+
     /// Releases all locks of `owner` on the inode, because its process closed the file.
     pub async fn release_locks(&self, ino: Ino, owner: u64) -> Result<()> {
-        let (kind, start, end) = (Kind::Any, 0, u64::MAX);
-        let all = RecordLock { owner, kind, pid: 0, exclusive: false, start, end };
         // A write that waits for this release has locked a page that the release must drop.
         self.client.locks.begin_close(ino, owner);
-        self.unlock(&Credentials::root(), ino, &all).await
+        self.unlock(&Credentials::root(), ino, &all_locks(owner)).await
     }
 
     /// Unlocks even if the commit fails, since a lock that cannot be released would block everyone.
@@ -212,6 +225,10 @@ impl Vfs {
         self.content.end_locked_writes(ino);
         saved
     }
+}
+
+fn all_locks(owner: u64) -> RecordLock {
+    RecordLock { owner, kind: Kind::Any, pid: 0, exclusive: false, start: 0, end: u64::MAX }
 }
 
 /// Infinity on the wire is `u64::MAX`; the kernel may say `i64::MAX`.

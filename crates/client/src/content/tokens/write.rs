@@ -231,9 +231,14 @@ impl Tokens {
         !self.refused.is_empty() || !self.files.lock().is_empty()
     }
 
+    /// Whether the inode is open in strict mode, and the kernel may have pages of it.
+    pub(crate) fn has_pages(&self, ino: Ino) -> bool {
+        self.find(ino).is_some_and(|file| file.state().has_pages)
+    }
+
     /// Commits the mapped stores in a range, if the inode is open in strict mode.
     pub(crate) async fn write_back_pages(&self, ino: Ino, range: Range) {
-        if self.find(ino).is_some_and(|file| file.state().has_pages) {
+        if self.has_pages(ino) {
             // The kernel writes dirty pages back before it drops them.
             let (done, dropped) = oneshot::channel();
             self.client.kernel.forget_pages(ino, range, Box::new(|| _ = done.send(())));
