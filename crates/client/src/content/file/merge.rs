@@ -10,7 +10,7 @@ pub(crate) const PAGE: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Merged {
     pub(crate) bytes: Vec<u8>,
-    /// Both sides have changed a byte. Where that store ends is unknown, so its whole page has won.
+    /// Both sides may have written a byte. The store's range is unknown, so its whole page has won.
     has_conflict: bool,
 }
 
@@ -64,7 +64,16 @@ fn merge_page(page: &[u8], originals: &[Original], current: &[u8]) -> Result<Opt
             Err(FsError::new(Code::Io, "another client may have changed a mapped page"))
         }
     };
-    page.iter().zip(originals).zip(current).map(merge).collect()
+    let bytes = || page.iter().zip(originals).zip(current);
+    let shows_store = bytes().any(|((ours, original), theirs)| match original {
+        Original::Outdated(old) => ours != old,
+        Original::Current | Original::Unknown => ours != theirs,
+    });
+    // The page is dirty, so a store that it does not show has written the earlier value.
+    if !shows_store && page != current {
+        return Ok(None);
+    }
+    bytes().map(merge).collect()
 }
 
 #[cfg(test)]
@@ -78,6 +87,8 @@ mod tests {
             ("SS..", ".SR.", "SSR.", false),
             ("S..S", ".R", "SR", false),
             ("S.S.", ".RR.", "S.S.", true),
+            ("....", "R...", "....", true),
+            ("....", "....", "....", false),
         ] {
             let originals = [Original::Outdated(b'.'); 4];
             let merged = Merged::new(page.as_bytes(), &originals, current.as_bytes()).unwrap();
