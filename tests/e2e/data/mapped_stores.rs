@@ -87,6 +87,46 @@ fn regression_mapped_store_keeps_remote_writes_to_the_rest_of_its_page() {
 }
 
 #[test]
+fn regression_mapped_store_of_the_earlier_value_replaces_a_remote_write() {
+    world::run(LIMIT, |w| {
+        let (server, default, b) = w.two_mounts();
+        let strict = w.mount_builder(&server, "strict").option("mode=strict").start();
+        for a in [&default, &strict] {
+            std::fs::write(b.at("f"), "....").unwrap();
+            let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+            let mut mapping = Mapping::new(&file, 4, Sharing::Shared, false).unwrap();
+            for round in b'a'..=b'j' {
+                assert_eq!(mapping.get(0, 1), b".");
+                write_at(&b.at("f"), 0, b"RR");
+                mapping.put(0, b".");
+                mapping.put(3, &[round]);
+                mapping.sync().unwrap();
+                assert_eq!(read_at(&b, 0, 4), [b'.', b'R', b'.', round]);
+            }
+        }
+    });
+}
+
+#[test]
+fn regression_mapped_store_that_overlaps_a_part_of_a_remote_write_is_kept_aside() {
+    world::run(LIMIT, |w| {
+        let (server, default, b) = w.two_mounts();
+        let strict = w.mount_builder(&server, "strict").option("mode=strict").start();
+        for a in [&default, &strict] {
+            std::fs::write(b.at("f"), "....").unwrap();
+            let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+            let mut mapping = Mapping::new(&file, 4, Sharing::Shared, false).unwrap();
+            mapping.put(1, b"SS");
+            write_at(&b.at("f"), 0, b"RR");
+            assert_eq!(mapping.sync().unwrap_err().raw_os_error(), Some(libc::EIO));
+            assert_eq!([a, &b].map(|mount| read_at(mount, 0, 4)), [b"RR.."; 2]);
+            let recovered = RecoveryArea::of(&a.cache().join("recovered"));
+            wait::until_true(LIMIT, "the store is kept", || recovered.count() == 1);
+        }
+    });
+}
+
+#[test]
 fn regression_mapped_page_of_a_killed_daemon_does_not_undo_a_remote_write() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().start();

@@ -35,6 +35,10 @@ pub trait ContentHooks: Send + Sync {
     fn open_files(&self) -> Vec<Ino> {
         Vec::new()
     }
+    /// The promise on `ino` is about to end. The acknowledgement waits for the result, if any.
+    fn before_change(&self, _ino: Ino) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
     /// The data of `ino` is about to change from `old_ver`, except below `unchanged_below`. Returns
     /// the old version if it is still read here and must be pinned.
     fn data_changed(&self, ino: Ino, old_ver: u64, unchanged_below: Option<u64>) -> Option<u64>;

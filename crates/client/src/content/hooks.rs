@@ -1,6 +1,6 @@
 //! The content layer's handlers for events from the metadata layer and the session.
 
-use super::{Content, lost_locks};
+use super::{Content, lost_locks, mappings};
 use crate::client::{BoxFuture, ContentHooks, ReclaimState};
 use crate::direct_send;
 use crate::transport::Sent;
@@ -22,6 +22,10 @@ impl ContentHooks for Content {
     fn open_files(&self) -> Vec<Ino> {
         let files = self.services.files.all().into_iter();
         files.filter(|file| file.lock().open > 0).map(|file| file.ino).collect()
+    }
+
+    fn before_change(&self, ino: Ino) -> Option<BoxFuture<'static, ()>> {
+        mappings::drop_pages(&self.services, ino)
     }
 
     fn data_changed(&self, ino: Ino, old_ver: u64, _unchanged_below: Option<u64>) -> Option<u64> {
@@ -155,7 +159,10 @@ impl ContentHooks for Content {
 
     fn resumed(&self) {
         // Callback promises are gone, so open files must be revalidated or held.
-        self.services.files.all().iter().for_each(|file| self.attr_changed(file.ino));
+        for file in self.services.files.all() {
+            file.lock().delayed_acks.expire();
+            self.attr_changed(file.ino);
+        }
     }
 
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>> {

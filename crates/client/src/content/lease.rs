@@ -105,6 +105,7 @@ impl LeaseManager {
         {
             return Ok(());
         }
+        file.changed.notify_waiters();
         // A request that is abandoned, even by a drop, leaves no state behind (row I3).
         let mut waiting =
             RequestGuard { dispatcher: &self.dispatcher, file, write: true, done: false };

@@ -99,7 +99,7 @@ pub(crate) async fn admit_at(
     handle: &Handle,
     at: WritePosition,
 ) -> Result<()> {
-    let WritePosition::Pages(_) = at else { return admit_write(services, handle).await };
+    let WritePosition::Pages { .. } = at else { return admit_write(services, handle).await };
     let ino = handle.file.ino;
     check(services, &[Subject::Inode(ino)])?;
     if services.client.locks.is_closing(ino) { Err(refusal(services, ino)) } else { Ok(()) }

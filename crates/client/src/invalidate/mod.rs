@@ -17,14 +17,17 @@ use dfs_core::range::RangeSet;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use tokio::task::JoinSet;
 
 impl Events for Client {
     fn inval(self: Arc<Self>, number: u64, push: v1::Inval) {
         if planted(Fault::PushIgnored) && RandomState::new().hash_one(number).is_multiple_of(1000) {
             return self.session.outbox.ack(v1::Ack { number, ..v1::Ack::default() });
         }
+        self.delay_ack_for_content(number, &push);
         let (moved, names) = self.metadata.reported_directories(&push);
         let after_move = moved::follows_a_move(&push);
         let mut stale = self.metadata.push(&push);
@@ -201,6 +204,30 @@ impl Events for Client {
 }
 
 impl Client {
+    /// Holds an acknowledgement back until the content layer is ready for the change.
+    fn delay_ack_for_content(&self, number: u64, push: &v1::Inval) {
+        let Some(hooks) = self.hooks() else { return };
+        let inode = |item: &v1::InvalItem| match item.what.as_ref()? {
+            What::Attr(ino) | What::Nlink0(ino) => Some(Ino(*ino)),
+            What::Data(data) => Some(Ino(data.ino)),
+            What::DirNames(_) | What::DirAll(_) | What::Undelegate(_) => None,
+        };
+        let inodes = BTreeSet::from_iter(push.items.iter().filter_map(inode));
+        let mut waits = JoinSet::new();
+        for wait in inodes.into_iter().filter_map(|ino| hooks.before_change(ino)) {
+            waits.spawn_on(wait, &self.runtime);
+        }
+        if waits.is_empty() {
+            return;
+        }
+        let session = Arc::clone(&self.session);
+        session.outbox.delay_ack(number);
+        self.runtime.spawn(async move {
+            while waits.join_next().await.is_some() {}
+            session.outbox.resume_ack(number);
+        });
+    }
+
     /// Passes one change to the content layer and adds its response to the acknowledgement.
     fn notify_content(&self, what: What, ack: &mut v1::Ack, deleted: &mut Vec<Ino>) {
         let Some(hooks) = self.hooks() else { return };

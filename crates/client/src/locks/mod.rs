@@ -10,7 +10,7 @@ use crate::types::RecordLock;
 use dfs_core::Ino;
 use dfs_core::lock::Kind;
 use dfs_core::name::Name;
-use dfs_core::range::Range;
+use dfs_core::range::{Range, RangeSet};
 use dfs_proto::{convert, v1};
 use record::Record;
 use std::collections::{BTreeMap, BTreeSet};
@@ -239,6 +239,13 @@ impl HeldLocks {
         let (all, owners) = (self.all(), (ino, 0)..=(ino, u64::MAX));
         let mut locks = all.held.range(owners.clone()).chain(all.lost.range(owners));
         locks.any(|(_, ranges)| ranges.iter().any(|it| it.exclusive))
+    }
+
+    /// The bytes of an inode that are locked exclusively.
+    pub(crate) fn exclusive_ranges(&self, ino: Ino) -> RangeSet {
+        let all = self.all();
+        let held = all.held.range((ino, 0)..=(ino, u64::MAX)).flat_map(|(_, ranges)| ranges);
+        held.filter(|it| it.exclusive).map(|it| it.range).collect()
     }
 
     /// The inodes on which a program relies on a lost exclusive lock.

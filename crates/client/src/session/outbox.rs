@@ -34,6 +34,8 @@ struct State {
     /// By grant; only the newest number counts.
     progress: BTreeMap<u64, u64>,
     acks: BTreeMap<u64, Ack>,
+    /// The numbers of those that must not be sent yet.
+    delayed: BTreeSet<u64>,
     /// Sent but unconfirmed messages, each with the number of renewals sent before it.
     unproven: VecDeque<(u64, Kind)>,
     renewals: u64,
@@ -62,6 +64,15 @@ impl Outbox {
         self.add(|s| {
             s.acks.insert(ack.number, ack);
         });
+    }
+
+    /// Keeps the acknowledgement with this number queued until [`resume_ack`](Self::resume_ack).
+    pub(crate) fn delay_ack(&self, number: u64) {
+        self.state().delayed.insert(number);
+    }
+
+    pub(crate) fn resume_ack(&self, number: u64) {
+        self.add(|s| _ = s.delayed.remove(&number));
     }
 
     /// Releases promises, after the kernel has dropped what they covered.
@@ -117,8 +128,9 @@ impl Outbox {
         out.extend(
             progress.into_iter().map(|(grant, bytes)| Kind::Progress(Progress { grant, bytes })),
         );
-        let acks = std::mem::take(&mut s.acks);
-        out.extend(acks.into_values().map(Kind::Ack));
+        let State { acks, delayed, .. } = &mut *s;
+        let ready = acks.extract_if(.., |number, _| !delayed.contains(number));
+        out.extend(ready.map(|(_, ack)| Kind::Ack(ack)));
         let after = s.renewals;
         s.unproven.extend(out.iter().map(|kind| (after, kind.clone())));
         out.into_iter().map(|kind| FromClient { kind: Some(kind) }).collect()
@@ -220,6 +232,16 @@ mod tests {
         assert!(out.take().is_empty());
         out.rewind();
         assert_eq!(acks(&out.take()), [2], "1 was confirmed, 2 came after the renewal");
+    }
+
+    #[test]
+    fn delayed_ack_holds_back_no_other() {
+        let out = Outbox::default();
+        out.delay_ack(1);
+        [1, 2].into_iter().for_each(|number| out.ack(ack(number)));
+        assert_eq!(acks(&out.take()), [2]);
+        out.resume_ack(1);
+        assert_eq!(acks(&out.take()), [1]);
     }
 
     #[test]

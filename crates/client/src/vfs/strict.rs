@@ -248,6 +248,18 @@ impl Vfs {
         self.content.services.files.handles.get(fh)
     }
 
+    /// Like [`write_strict`](Self::write_strict), for mapped pages.
+    pub(super) async fn write_pages_strict(
+        &self,
+        fh: u64,
+        off: u64,
+        data: &[u8],
+    ) -> Option<Result<usize>> {
+        let is_timely = !self.strict.get(fh)?.file.may_have_outdated_pages()
+            && self.client.session.lease_left().is_some();
+        self.write_strict(fh, WritePosition::Pages { off, is_timely }, data).await
+    }
+
     /// Writes, if the handle is in strict mode. Pages are not buffered, since no flush may follow.
     pub(super) async fn write_strict(
         &self,
@@ -257,13 +269,14 @@ impl Vfs {
     ) -> Option<Result<usize>> {
         let handle = self.strict.get(fh)?;
         let Handle { creds, flags, options, .. } = &*handle;
-        let (off, mapped) = (at.offset().unwrap_or(0), matches!(at, WritePosition::Pages(_)));
+        let (off, mapped) = (at.offset().unwrap_or(0), matches!(at, WritePosition::Pages { .. }));
         let (own, anchor) = (Arc::clone(&handle), self.anchor(fh).ok()?);
         let write = Write {
             creds,
             at: at.offset(),
             data,
             is_mapped: mapped,
+            is_timely: matches!(at, WritePosition::Pages { is_timely: true, .. }),
             may_buffer: options.write_back && !mapped,
             durable: flags.sync,
             no_holes: options.no_holes,

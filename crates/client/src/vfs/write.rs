@@ -91,9 +91,7 @@ impl Vfs {
         data: &[u8],
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<usize> {
-        if let Some(written) =
-            interrupt::shield(self.write_strict(fh, WritePosition::Pages(off), data)).await
-        {
+        if let Some(written) = interrupt::shield(self.write_pages_strict(fh, off, data)).await {
             return written;
         }
         let kill_suid = interrupt::shield(self.drop_set_gid(fh, unprivileged)).await?;

@@ -29,7 +29,11 @@ pub(crate) enum WritePosition {
     /// The current end of the file.
     End,
     /// An offset written back from the page cache, whose pages wait for this write.
-    Pages(u64),
+    Pages {
+        off: u64,
+        /// Their stores precede every change of another client that they lack.
+        is_timely: bool,
+    },
 }
 
 impl WritePosition {
@@ -38,7 +42,7 @@ impl WritePosition {
 
     pub(crate) fn offset(self) -> Option<u64> {
         match self {
-            WritePosition::Offset(off) | WritePosition::Pages(off) => Some(off),
+            WritePosition::Offset(off) | WritePosition::Pages { off, .. } => Some(off),
             WritePosition::End => None,
         }
     }
@@ -46,7 +50,9 @@ impl WritePosition {
     pub(crate) fn behind(self, bytes: u64) -> WritePosition {
         match self {
             WritePosition::Offset(off) => WritePosition::Offset(off + bytes),
-            WritePosition::Pages(off) => WritePosition::Pages(off + bytes),
+            WritePosition::Pages { off, is_timely } => {
+                WritePosition::Pages { off: off + bytes, is_timely }
+            }
             WritePosition::End => WritePosition::End,
         }
     }
@@ -173,7 +179,7 @@ impl Handle {
         self.check()?;
         match (at, self.base.get()) {
             (WritePosition::Offset(_), Some(base)) => base.check()?,
-            (WritePosition::Pages(_), Some(base)) => base.check().and(base.check_pages())?,
+            (WritePosition::Pages { .. }, Some(base)) => base.check().and(base.check_pages())?,
             // An append does not depend on what the program has read.
             _ => {}
         }

@@ -1,48 +1,91 @@
 //! Applies the stores in outdated mapped pages to the file's current bytes.
+//!
+//! A store of the value that a page already shows leaves no trace. If another client has changed
+//! such a byte, its value can be kept only if no later store can have been meant to replace it.
 
 use crate::content::file::outdated::Original;
-use dfs_core::range::Range;
+use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
 
 pub(crate) const PAGE: usize = 4096;
 
-/// What replaces the pages that the kernel writes back.
-#[derive(Debug)]
-pub(crate) struct Merged {
-    pub(crate) bytes: Vec<u8>,
-    /// Both sides may have written a byte. The store's range is unknown, so its whole page has won.
-    has_conflict: bool,
+/// Pages that the kernel writes back.
+#[derive(Clone, Copy)]
+pub(crate) struct WriteBack<'a> {
+    pub(crate) off: u64,
+    pub(crate) pages: &'a [u8],
+    /// Their stores precede every change of another client that they lack.
+    pub(crate) is_timely: bool,
 }
 
-impl Merged {
-    /// Fails with `Io` if a store cannot be told from an outdated byte.
-    pub(crate) fn new(pages: &[u8], originals: &[Original], current: &[u8]) -> Result<Merged> {
+/// Who has visibly changed a byte since the kernel loaded it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    /// This client, nobody, or both to the same value.
+    NotRemote,
+    Remote,
+    Both,
+    Unknown,
+}
+
+impl Change {
+    fn of(ours: u8, original: Original, theirs: u8) -> Change {
+        match original {
+            _ if ours == theirs => Change::NotRemote,
+            Original::Current => Change::NotRemote,
+            Original::Outdated(old) if theirs == old => Change::NotRemote,
+            Original::Outdated(old) if ours == old => Change::Remote,
+            Original::Outdated(_) => Change::Both,
+            Original::Unknown => Change::Unknown,
+        }
+    }
+}
+
+impl WriteBack<'_> {
+    /// The bytes to write instead. `locked` has this client's exclusive record locks.
+    ///
+    /// Errors: `Io` if the result could lack a store or a part of another client's write.
+    pub(crate) fn merge(
+        &self,
+        originals: &[Original],
+        current: &[u8],
+        locked: &RangeSet,
+    ) -> Result<Vec<u8>> {
         // A mapping never extends its file.
-        let mut bytes = pages[..pages.len().min(current.len())].to_vec();
-        let (mut has_conflict, inputs) = (false, originals.chunks(PAGE).zip(current.chunks(PAGE)));
-        for (page, (originals, current)) in bytes.chunks_mut(PAGE).zip(inputs) {
-            match merge_page(page, originals, current)? {
-                Some(merged) => page.copy_from_slice(&merged),
-                None => has_conflict = true,
+        let mut merged = self.pages[..self.pages.len().min(current.len())].to_vec();
+        let inputs = originals.chunks(PAGE).zip(current.chunks(PAGE));
+        let pages = (self.off..).step_by(PAGE).zip(merged.chunks_mut(PAGE));
+        for ((start, page), (originals, current)) in pages.zip(inputs) {
+            let bytes = page.iter().zip(originals).zip(current);
+            let changes = Vec::from_iter(bytes.map(|((a, old), b)| Change::of(*a, *old, *b)));
+            if !self.is_unambiguous(start, &changes, locked) {
+                let text = format!("another client has changed the mapped page at offset {start}");
+                return Err(FsError::new(Code::Io, text));
+            }
+            for (at, _) in changes.iter().enumerate().filter(|(_, it)| **it == Change::Remote) {
+                page[at] = current[at];
             }
         }
-        Ok(Merged { bytes, has_conflict })
+        Ok(merged)
     }
 
-    pub(crate) fn log_conflict(&self, path: &str, offset: u64) {
-        if self.has_conflict {
-            tracing::warn!(
-                path,
-                offset,
-                "a mapped page replaces another client's overlapping write"
-            );
-        }
+    fn is_unambiguous(&self, start: u64, changes: &[Change], locked: &RangeSet) -> bool {
+        let has_lock = locked.overlaps(Range::of_len(start, PAGE as u64));
+        let is_free_of_stores =
+            |at| self.is_timely || has_lock && !locked.overlaps(Range::of_len(at, 1));
+        // Overlapping writes are not mixed. The page wins only if it replaces all of the other.
+        let overlaps = changes.contains(&Change::Both);
+        (start..).zip(changes).all(|(at, change)| match change {
+            Change::NotRemote | Change::Both => true,
+            Change::Remote => !overlaps && is_free_of_stores(at),
+            Change::Unknown => false,
+        })
     }
 
-    /// Where the result equals `pages`, which begin at `offset`.
-    pub(crate) fn unchanged(&self, offset: u64, pages: &[u8]) -> Vec<Range> {
+    /// Where the pages equal the result of [`merge`](Self::merge).
+    pub(crate) fn equal_to(&self, merged: &[u8]) -> Vec<Range> {
         let mut ranges = Vec::<Range>::new();
-        let pairs = (offset..).zip(self.bytes.iter().zip(pages));
+        let pairs = (self.off..).zip(merged.iter().zip(self.pages));
         for (at, _) in pairs.filter(|(_, (merged, page))| merged == page) {
             match ranges.last_mut() {
                 Some(last) if last.end == at => last.end += 1,
@@ -53,53 +96,47 @@ impl Merged {
     }
 }
 
-/// `None` for a conflict.
-fn merge_page(page: &[u8], originals: &[Original], current: &[u8]) -> Result<Option<Vec<u8>>> {
-    let merge = |((&ours, &original), &theirs): ((&u8, &Original), &u8)| match original {
-        _ if ours == theirs => Ok(Some(ours)),
-        Original::Current => Ok(Some(ours)),
-        Original::Outdated(old) if theirs == old => Ok(Some(ours)),
-        Original::Outdated(old) => Ok((ours == old).then_some(theirs)),
-        Original::Unknown => {
-            Err(FsError::new(Code::Io, "another client may have changed a mapped page"))
-        }
-    };
-    let bytes = || page.iter().zip(originals).zip(current);
-    let shows_store = bytes().any(|((ours, original), theirs)| match original {
-        Original::Outdated(old) => ours != old,
-        Original::Current | Original::Unknown => ours != theirs,
-    });
-    // The page is dirty, so a store that it does not show has written the earlier value.
-    if !shows_store && page != current {
-        return Ok(None);
-    }
-    bytes().map(merge).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// The kernel has loaded `....`.
+    fn merge(page: &str, current: &str, is_timely: bool, locked: Range) -> Option<String> {
+        let write_back = WriteBack { off: 0, pages: page.as_bytes(), is_timely };
+        let (originals, locked) = ([Original::Outdated(b'.'); 4], RangeSet::from_iter([locked]));
+        let merged = write_back.merge(&originals, current.as_bytes(), &locked);
+        merged.ok().map(|bytes| String::from_utf8(bytes).unwrap())
+    }
+
     #[test]
-    fn stores_are_merged_unless_they_overlap_the_other_change() {
-        for (page, current, expected, has_conflict) in [
-            ("S...", "..RR", "S.RR", false),
-            ("SS..", ".SR.", "SSR.", false),
-            ("S..S", ".R", "SR", false),
-            ("S.S.", ".RR.", "S.S.", true),
-            ("....", "R...", "....", true),
-            ("....", "....", "....", false),
+    fn regression_page_undoes_no_remote_write_and_loses_no_later_store() {
+        for (page, current, timely, late) in [
+            ("S...", "....", Some("S..."), Some("S...")),
+            ("SS..", ".R..", Some("SS.."), Some("SS..")),
+            ("S...", "..RR", Some("S.RR"), None),
+            ("SS..", ".SR.", Some("SSR."), None),
+            ("S..S", ".R", Some("SR"), None),
+            ("....", "R...", Some("R..."), None),
+            ("S.S.", ".RR.", None, None),
         ] {
-            let originals = [Original::Outdated(b'.'); 4];
-            let merged = Merged::new(page.as_bytes(), &originals, current.as_bytes()).unwrap();
-            assert_eq!((&*merged.bytes, merged.has_conflict), (expected.as_bytes(), has_conflict));
+            let results = [true, false].map(|it| merge(page, current, it, Range::new(0, 0)));
+            assert_eq!(results.each_ref().map(Option::as_deref), [timely, late], "{page}");
+        }
+    }
+
+    #[test]
+    fn late_page_is_merged_if_the_remote_write_is_outside_its_lock() {
+        for (start, end, expected) in [(0, 2, Some("S.R.")), (0, 3, None), (4096, 4097, None)] {
+            assert_eq!(merge("S...", "..R.", false, Range::new(start, end)).as_deref(), expected);
         }
     }
 
     #[test]
     fn differing_byte_with_an_unknown_original_is_refused() {
+        let write_back = WriteBack { off: 0, pages: b"S.", is_timely: true };
         let originals = [Original::Current, Original::Unknown];
-        assert_eq!(Merged::new(b"S.", &originals, b"..").unwrap().bytes, b"S.");
-        assert_eq!(Merged::new(b"S.", &originals, b".R").unwrap_err().code, Code::Io);
+        let merge = |current| write_back.merge(&originals, current, &RangeSet::new());
+        assert_eq!(merge(b"..").unwrap(), b"S.");
+        assert_eq!(merge(b".R").unwrap_err().code, Code::Io);
     }
 }

@@ -13,6 +13,7 @@ use crate::cache::WorkingFile;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::pages::Pages;
 use crate::content::file::view::{View, base_size};
+use crate::content::mappings::DelayedAcks;
 use crate::pending::queue::fences::Origin;
 use crate::wait;
 use batch::Batch;
@@ -109,6 +110,8 @@ pub(crate) struct State {
     pub(crate) refill_failure: Option<FsError>,
     /// Number of kernel invalidations in flight.
     pub(crate) invalidations: u32,
+    /// The acknowledgements that wait for them.
+    pub(crate) delayed_acks: DelayedAcks,
     /// The size before the invalidations in flight ([`crate::content::kernel::barrier`]).
     pub(crate) shown_size: u64,
     /// Readers wait until the file is on this version or a newer one (the acquire fence of a record
@@ -213,6 +216,11 @@ impl File {
         self.wait_until(|state| state.invalidations == 0).await;
     }
 
+    /// Likewise, but not while a write may hold a page and wait for another client's lease.
+    pub(crate) async fn wait_for_unblocked_invalidations(&self) {
+        self.wait_until(|state| state.invalidations == 0 || state.machine.is_waiting()).await;
+    }
+
     /// Waits for the next change of the lease, unless `done` says there is no need.
     pub(crate) async fn wait_until(&self, mut done: impl FnMut(&State) -> bool) {
         wait::until(&self.changed, || done(&self.lock()).then_some(())).await;
@@ -250,6 +258,7 @@ impl State {
             passthrough_bytes: 0,
             refill_failure: None,
             invalidations: 0,
+            delayed_acks: DelayedAcks::default(),
             shown_size: size,
             must_reach: 0,
             linkable: false,

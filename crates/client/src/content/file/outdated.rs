@@ -103,6 +103,10 @@ impl OutdatedPages {
         self.0.lock().all.iter_mut().for_each(|it| it.ranges.remove(range));
     }
 
+    pub(crate) fn overlaps(&self, range: Range) -> bool {
+        self.0.lock().all.iter().any(|it| it.ranges.overlaps(range))
+    }
+
     /// Each byte of `range`, unless all are current.
     pub(crate) fn originals(&self, range: Range) -> Option<Vec<Original>> {
         let mut found = None;

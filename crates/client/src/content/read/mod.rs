@@ -14,6 +14,7 @@ use crate::cache::ReadOutcome;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::view::View;
+use crate::content::mappings;
 use crate::content::read::fetch::{Fetcher, ROUNDS};
 use crate::content::read::revalidate::Revalidator;
 use crate::content::services::Services;
@@ -50,6 +51,11 @@ impl Reader {
         self.services.page_cache.pages_requested();
         handle.file.pages_requested();
         handle.file.lock().handle_used(fh);
+        if handle.file.lock().read_writers > 0 {
+            handle.check()?;
+            Box::pin(mappings::before_load(&self.services, &self.revalidator, &handle.file))
+                .await?;
+        }
         self.read_for(&handle, off, len, true).await
     }
 

@@ -4,8 +4,10 @@ use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
 use crate::config::Config;
 use crate::kernel::{KernelCache, StaleEntry};
-use dfs_core::Ino;
+use crate::types::RecordLock;
+use dfs_core::lock::Kind;
 use dfs_core::range::Range;
+use dfs_core::{Code, Ino};
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 
@@ -100,7 +102,7 @@ fn regression_record_lock_waits_for_the_invalidation_of_the_old_version() {
 
 /// The larger size exceeds what is copied to memory.
 #[test]
-fn regression_page_that_is_written_back_during_its_invalidation_adds_only_its_stores() {
+fn regression_page_that_is_written_back_during_its_invalidation_undoes_no_remote_write() {
     for size in [4, 17 << 20] {
         run(async {
             let kernel = Arc::new(SlowKernel::default());
@@ -112,10 +114,17 @@ fn regression_page_that_is_written_back_during_its_invalidation_adds_only_its_st
             content.read_pages(fh, 0, size as u32).await.unwrap();
             content.session_replaced();
             rig.publish(7, b"R..");
-            for (page, expected) in [(b"..S.", b"R.S"), (b".S..", b"RS.")] {
-                assert_eq!(content.write_pages(fh, 0, page, false).await, Ok(4));
-                assert_eq!(content.read(fh, 0, 9).await.unwrap(), expected);
-            }
+            // The acknowledgement is still waiting for this page.
+            assert_eq!(content.write_pages(fh, 0, b"..S.", false).await, Ok(4));
+            // Now its first byte may be a store that came after the remote write.
+            let late = content.write_pages(fh, 0, b".S..", false).await;
+            assert_eq!(late.unwrap_err().code, Code::Io);
+            assert_eq!(content.read(fh, 0, 9).await.unwrap(), b"R.S");
+            let (kind, exclusive) = (Kind::Process, true);
+            let lock = RecordLock { owner: 1, kind, pid: 1, exclusive, start: 1, end: 2 };
+            content.services.client.locks.add(Ino(7), &lock, false);
+            assert_eq!(content.write_pages(fh, 0, b".S..", false).await, Ok(4));
+            assert_eq!(content.read(fh, 0, 9).await.unwrap(), b"RS.");
             // The kernel has dropped the page, so an old value is a store again.
             content.read_pages(fh, 0, 4096).await.unwrap();
             content.write_pages(fh, 0, b".S.", false).await.unwrap();

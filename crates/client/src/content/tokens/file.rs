@@ -46,6 +46,8 @@ pub(super) struct State {
     pub(super) buffers: bool,
     /// The kernel may have pages of the file.
     pub(super) has_pages: bool,
+    /// The drops of pages that are still running although another client may have their tokens.
+    pub(super) late_drops: u32,
     /// Set once it was opened for reading and writing, as a writable mapping needs.
     pub(super) mapped: Option<MappedPages>,
     /// Counts how often a part of a token was returned.
@@ -143,6 +145,12 @@ impl TokenFile {
     pub(crate) fn epoch(&self) -> u64 {
         let state = self.state();
         state.generation + state.surrenders
+    }
+
+    /// Whether a program may be storing into pages that another client has changed.
+    pub(crate) fn may_have_outdated_pages(&self) -> bool {
+        let state = self.state();
+        state.late_drops > 0 || state.is_doubtful
     }
 
     /// Records the kernel's pages, and the [`epoch`](Self::epoch) in which the file equalled them.

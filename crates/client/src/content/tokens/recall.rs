@@ -2,6 +2,7 @@
 
 use super::file::{State, TokenFile};
 use super::{Tokens, repeatable};
+use crate::content::mappings::DROP_PAGES_MAX;
 use crate::content::remote::system;
 use dfs_core::limits::RECALL_HARD;
 use dfs_core::planted::{Fault, planted};
@@ -16,8 +17,6 @@ use tokio::time::{Instant, sleep, timeout};
 /// Longest wait for the reply that a recall has overtaken. The reply may have been lost, and its
 /// retransmitted request may be queued behind the cause of the recall.
 const OVERTAKEN_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for the kernel to drop pages.
-const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
 /// Delay before a failed flush or release is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -49,11 +48,18 @@ impl Tokens {
 
     /// Drops the kernel's pages of a range. The wait is bounded, because a read may hold one of
     /// them while it waits for the client that has caused the recall.
-    async fn drop_pages(&self, file: &TokenFile, range: Range) {
+    async fn drop_pages(&self, file: &Arc<TokenFile>, range: Range) {
         if file.state().has_pages {
-            let (done, dropped) = oneshot::channel();
+            let (done, mut dropped) = oneshot::channel();
             self.client.kernel.forget_pages(file.ino, range, Box::new(|| _ = done.send(())));
-            let _ = timeout(DROP_PAGES_MAX, dropped).await;
+            if timeout(DROP_PAGES_MAX, &mut dropped).await.is_err() {
+                file.state().late_drops += 1;
+                let file = Arc::clone(file);
+                self.client.runtime.spawn(async move {
+                    let _ = dropped.await;
+                    file.state().late_drops -= 1;
+                });
+            }
         }
     }
 
@@ -104,9 +110,12 @@ impl Tokens {
         (state.is_doubtful, state.unsaved) = (false, None);
         for id in state.cache.clear() {
             state.abandoned.insert(id);
+            // The token may have been revoked.
+            state.late_drops += 1;
             let (tokens, file) = (Arc::clone(self), Arc::clone(file));
             self.client.runtime.spawn(async move {
                 tokens.drop_pages(&file, Range::ALL).await;
+                file.state().late_drops -= 1;
                 tokens.release_until_confirmed(file.ino, id, Range::ALL).await;
                 file.state().abandoned.remove(&id);
             });

@@ -5,7 +5,7 @@ use super::file::{TokenFile, Unsaved};
 use super::read::CACHED_MAX;
 use super::refused::is_refusal;
 use super::{Tokens, repeatable};
-use crate::content::file::merge::Merged;
+use crate::content::file::merge::WriteBack;
 use crate::content::task::joined;
 use crate::interrupt;
 use crate::pending::queue::Guard;
@@ -32,6 +32,8 @@ pub(crate) struct Write<'a> {
     pub(crate) data: &'a [u8],
     /// The data is mapped pages that the kernel writes back.
     pub(crate) is_mapped: bool,
+    /// Their stores precede every change of another client that they lack.
+    pub(crate) is_timely: bool,
     /// It may stay in memory until the next flush.
     pub(crate) may_buffer: bool,
     /// Unless it is buffered, it is durable when it returns.
@@ -131,20 +133,24 @@ impl Tokens {
         range: Range,
     ) -> Result<()> {
         let access = Access { file, creds: write.creds, mode: Mode::Write, range };
-        let (epoch, merged) = (file.epoch(), self.merge(access, permit.size, write.data).await?);
-        let data = merged.as_ref().map_or(write.data, |it| &it.bytes);
+        let (epoch, merged) = (file.epoch(), self.merge(access, permit.size, write).await?);
+        let data = merged.as_deref().unwrap_or(write.data);
         if !data.is_empty() {
             file.state().mapped.iter().for_each(|it| it.begin_commit(range.start, write.data));
             let range = Range::of_len(range.start, data.len() as u64);
             self.write_through(file, permit, Write { data, ..write }, range).await?;
         }
         file.record_mapped(range.start, write.data, (data == write.data).then_some(epoch));
-        merged.inspect(|it| it.log_conflict(&self.client.metadata.named(file.ino), range.start));
         Ok(())
     }
 
     /// `None` if the tokens have covered the pages since the kernel got them.
-    async fn merge(&self, access: Access<'_>, size: u64, pages: &[u8]) -> Result<Option<Merged>> {
+    async fn merge(
+        &self,
+        access: Access<'_>,
+        size: u64,
+        write: Write<'_>,
+    ) -> Result<Option<Vec<u8>>> {
         let (Access { file, range, .. }, epoch) = (access, access.file.epoch());
         if !file.state().mapped.iter().any(|it| it.may_be_outdated(range.start, range.len(), epoch))
         {
@@ -162,7 +168,9 @@ impl Tokens {
             }?;
         }
         let originals = file.state().mapped.as_mut().map(|it| it.originals(range.start, &current));
-        originals.map(|originals| Merged::new(pages, &originals, &current)).transpose()
+        let pages = WriteBack { off: range.start, pages: write.data, is_timely: write.is_timely };
+        let locked = self.client.locks.exclusive_ranges(file.ino);
+        originals.map(|originals| pages.merge(&originals, &current, &locked)).transpose()
     }
 
     /// Commits a write. Its task keeps the permit even if the caller is interrupted.

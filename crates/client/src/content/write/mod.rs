@@ -12,9 +12,10 @@ use crate::content::commit::Committer;
 use crate::content::commit::upload::Uploader;
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, WritePosition};
-use crate::content::file::merge::Merged;
+use crate::content::file::merge::WriteBack;
 use crate::content::lease::LeaseRequest;
 use crate::content::lost_locks;
+use crate::content::mappings;
 use crate::content::read::Reader;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::remote::system;
@@ -84,7 +85,9 @@ impl Writer {
     ) -> Result<usize> {
         let handle = self.services.files.writeback_handle(fh)?;
         let _retention = handle.file.outdated.retain();
-        self.write_parts(&handle, WritePosition::Pages(off), data, kill_suid).await
+        let pages = Range::of_len(off, data.len() as u64);
+        let is_timely = mappings::is_timely(&self.services, &handle.file, pages);
+        self.write_parts(&handle, WritePosition::Pages { off, is_timely }, data, kill_suid).await
     }
 
     /// Commits staged pages if the handle is synchronous, or if no flush will follow.
@@ -202,7 +205,7 @@ impl Writer {
     ) -> Result<()> {
         let (file, queue) = (&handle.file, &self.services.client.pending.queue);
         // The stores in a page have already succeeded, so they are kept even if they are fenced.
-        let is_page = matches!(at, WritePosition::Pages(_));
+        let is_page = matches!(at, WritePosition::Pages { .. });
         let place = (!is_page).then(|| queue.push_waiting_update(handle.creds.uid, Some(file.ino)));
         self.throttle(file).await?;
         self.space.make_room(data.len() as u64).await?;
@@ -234,8 +237,9 @@ impl Writer {
                     let _gate = file.gate.read().await;
                     self.stage(file, off, data, WorkingFile::write, kill_suid)
                 }
-                WritePosition::Pages(off) => {
-                    Box::pin(self.stage_stores(handle, off, data, kill_suid)).await
+                WritePosition::Pages { off, is_timely } => {
+                    let pages = WriteBack { off, pages: data, is_timely };
+                    Box::pin(self.stage_stores(handle, pages, kill_suid)).await
                 }
             };
             match staged {
@@ -259,8 +263,7 @@ impl Writer {
     async fn stage_stores(
         &self,
         handle: &Handle,
-        off: u64,
-        pages: &[u8],
+        write_back @ WriteBack { off, pages, is_timely }: WriteBack<'_>,
         kill_suid: bool,
     ) -> Result<Option<u64>> {
         let (file, client) = (&handle.file, &self.services.client);
@@ -268,11 +271,11 @@ impl Writer {
         let (merged_under, mut merged) = (fence(), None);
         if let Some(originals) = file.outdated.originals(Range::of_len(off, pages.len() as u64)) {
             let current = self.reader.read_for(handle, off, pages.len() as u32, false).await?;
-            merged = Some(Merged::new(pages, &originals, &current)?);
-            handle.check_write(WritePosition::Pages(off))?;
+            let locked = client.locks.exclusive_ranges(file.ino);
+            merged = Some(write_back.merge(&originals, &current, &locked)?);
+            handle.check_write(WritePosition::Pages { off, is_timely })?;
         }
-        let (bytes, _gate) =
-            (merged.as_ref().map_or(pages, |it| &it.bytes), file.gate.read().await);
+        let (bytes, _gate) = (merged.as_deref().unwrap_or(pages), file.gate.read().await);
         if merged_under.is_none() || fence() != merged_under {
             return Ok(None);
         }
@@ -285,8 +288,7 @@ impl Writer {
             file.lock().origin = fenced;
         }
         if let (Ok(Some(_)), Some(merged)) = (&staged, merged) {
-            merged.unchanged(off, pages).into_iter().for_each(|range| file.outdated.refresh(range));
-            merged.log_conflict(&client.metadata.named(file.ino), off);
+            write_back.equal_to(&merged).into_iter().for_each(|it| file.outdated.refresh(it));
         }
         staged
     }

@@ -1,0 +1,117 @@
+//! Keeps programs from storing into pages that another client has changed (PROTOCOL 4.3).
+//!
+//! The kernel reports neither mappings nor stores, so this applies to every file that is open for
+//! reading and writing. Its pages are dropped before an invalidation is acknowledged, and are
+//! loaded again from the current version.
+//!
+//! Each wait is bounded, so a page can still be outdated. Its write-back is then not
+//! [timely](is_timely), and [`super::file::merge`] refuses it instead of guessing its stores.
+
+use super::file::File;
+use super::read::revalidate::Revalidator;
+use super::remote::system;
+use super::services::Services;
+use crate::backoff::Backoff;
+use crate::client::BoxFuture;
+use crate::interrupt;
+use dfs_core::range::Range;
+use dfs_core::{Code, Ino, Result};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The longest wait for the kernel to drop pages.
+pub(super) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
+/// The longest wait of a read for that drop, which may in turn be waiting for the read's pages.
+const READ_DELAY_MAX: Duration = Duration::from_millis(20);
+/// How long after an acknowledgement, and at which intervals, reads wait for the change to end.
+const CHANGE_MAX: Duration = Duration::from_secs(1);
+const CHANGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+
+/// The invalidations of one file whose acknowledgements wait for its pages.
+#[derive(Debug, Default)]
+pub(crate) struct DelayedAcks {
+    count: u32,
+    /// The file was current when they arrived, and stays so while they hold the change back.
+    keep_current: bool,
+    /// When the last one was sent.
+    sent_at: Option<Instant>,
+}
+
+impl DelayedAcks {
+    /// Records that the server may no longer be waiting for them.
+    pub(super) fn expire(&mut self) {
+        self.keep_current = false;
+    }
+}
+
+/// Implements [`ContentHooks::before_change`](crate::client::ContentHooks::before_change).
+pub(super) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'static, ()>> {
+    let file = services.files.find(ino)?;
+    let is_current = is_current(services, &file);
+    let mut state = file.lock();
+    if state.read_writers == 0 || state.machine.writable().is_some() {
+        return None;
+    }
+    state.delayed_acks.count += 1;
+    state.delayed_acks.keep_current = is_current;
+    (state.shown_size, state.pages) = (state.size_of_pages(), state.pages.some());
+    drop(state);
+    // All of them, because further changes are not announced until there is a new promise.
+    services.page_cache.invalidate(&file, 0);
+    Some(Box::pin(async move {
+        let _ = timeout(DROP_PAGES_MAX, file.wait_for_unblocked_invalidations()).await;
+        let mut state = file.lock();
+        state.delayed_acks.count -= 1;
+        state.delayed_acks.sent_at = Some(Instant::now());
+        file.changed.notify_waiters();
+    }))
+}
+
+/// Brings a file that may be mapped to its current version, before the kernel loads pages of it.
+///
+/// Errors: `Interrupted`. After any other failure, the cached version is served.
+pub(super) async fn before_load(
+    services: &Services,
+    revalidator: &Revalidator,
+    file: &File,
+) -> Result<()> {
+    let acknowledged = file.wait_until(|state| state.delayed_acks.count == 0);
+    if timeout(READ_DELAY_MAX, acknowledged).await.is_err() {
+        return Ok(());
+    }
+    let mut pause = Duration::ZERO;
+    while !is_current(services, file) && !services.client.is_unreachable() {
+        if !pause.is_zero() {
+            // The server grants no promise during a change, and none for a hot file.
+            let sent_at = file.lock().delayed_acks.sent_at;
+            if sent_at.is_none_or(|at| at.elapsed() > CHANGE_MAX) {
+                break;
+            }
+            interrupt::wait(sleep(pause)).await?;
+        }
+        match revalidator.current(&system(), file.ino, true, 0).await {
+            Ok(_) => pause = CHANGE_BACKOFF.after(pause),
+            Err(error) if error.code == Code::Interrupted => return Err(error),
+            Err(error) => {
+                tracing::debug!(ino = %file.ino, %error, "cannot revalidate a mappable file");
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether the stores in pages that the kernel writes back now precede all changes that they lack.
+pub(super) fn is_timely(services: &Services, file: &File, pages: Range) -> bool {
+    is_current(services, file) && !file.outdated.overlaps(pages)
+}
+
+/// Whether no other client can have committed a newer version.
+fn is_current(services: &Services, file: &File) -> bool {
+    let promised = services.client.metadata.attr(file.ino).map(|attr| attr.content_ver);
+    let has_session = services.client.session.lease_left().is_some();
+    let state = file.lock();
+    let is_held_back = state.delayed_acks.count > 0 && state.delayed_acks.keep_current;
+    let is_promised = promised == Some(state.view.working.version());
+    has_session && (is_promised || is_held_back || state.machine.writable().is_some())
+}
