@@ -16,7 +16,7 @@ use nix::libc;
 use nix::sys::signal::Signal;
 use std::collections::VecDeque;
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -29,6 +29,25 @@ const LAPSE: Duration = Duration::from_secs(45);
 
 fn open(path: &Path) -> File {
     sys::open(path, libc::O_RDWR | libc::O_CREAT).unwrap()
+}
+
+#[test]
+fn regression_lock_on_one_file_shows_the_newest_data_of_another() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        std::fs::write(a.at("data"), [0]).unwrap();
+        let programs = [&a, &b].map(|mount| {
+            (open(&mount.at("lock")), File::open(mount.at("data")).unwrap(), mount.at("data"))
+        });
+        for (turn, (lock, reader, data)) in (0..40).zip(programs.iter().cycle()) {
+            lock.lock().unwrap();
+            let mut counter = [0];
+            reader.read_exact_at(&mut counter, 0).unwrap();
+            assert_eq!(counter, [turn]);
+            open(data).write_all_at(&[turn + 1], 0).unwrap();
+            lock.unlock().unwrap();
+        }
+    });
 }
 
 #[test]

@@ -319,9 +319,10 @@ fn regression_lock_of_a_replaced_mount_counts_as_lost_until_its_file_is_closed()
         unlocked.unlock().unwrap();
         let fcntl = sys::open(&a.at("fcntl"), O_RDWR).unwrap();
         sys::wait_record_lock(&fcntl).unwrap();
-        // The locks outlast more than one mount.
+        // The locks outlast more than one mount, and the cache.
         for _ in 0..2 {
             a.kill_and_detach();
+            fs::remove_dir_all(a.cache()).unwrap();
             a.again();
         }
         locked(&b.at("flock")).write_all_at(b"new", 0).unwrap();

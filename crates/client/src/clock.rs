@@ -73,7 +73,7 @@ impl Clock for SystemClock {
     }
 }
 
-fn since_boot() -> Duration {
+pub(crate) fn since_boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has a boot-time clock").into()
 }
 

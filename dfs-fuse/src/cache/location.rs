@@ -65,15 +65,20 @@ fn default_bytes(blocks: u64, available: u64, block_bytes: u64) -> u64 {
 
 /// The file that maps a mount point to its daemon's cache.
 pub fn record(mountpoint: &Path) -> PathBuf {
-    let dir = if nix::unistd::geteuid().is_root() {
-        PathBuf::from("/run/dfs")
-    } else {
-        match absolute_env("XDG_RUNTIME_DIR") {
-            Some(dir) => dir.join("dfs"),
-            None => caches().join("run"),
-        }
-    };
-    dir.join(hash(&[path_bytes(mountpoint)]))
+    runtime_directory().join(hash(&[path_bytes(mountpoint)]))
+}
+
+/// Creates the directory in which mounts record their locks.
+pub(crate) fn lock_records() -> std::io::Result<PathBuf> {
+    let dir = runtime_directory().join("locks");
+    make_private(&dir).map(|()| dir)
+}
+
+fn runtime_directory() -> PathBuf {
+    if nix::unistd::geteuid().is_root() {
+        return PathBuf::from("/run/dfs");
+    }
+    absolute_env("XDG_RUNTIME_DIR").map_or_else(|| caches().join("run"), |dir| dir.join("dfs"))
 }
 
 /// Creates a directory and its parents, accessible only to the owner.

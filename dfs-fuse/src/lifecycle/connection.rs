@@ -1,5 +1,6 @@
 //! The connection to the kernel: attaches the driver and the notifier, and serves requests.
 
+use crate::cache::location::lock_records;
 use crate::command::cli::MountArgs;
 use crate::driver::{Diagnostics, Driver};
 use crate::events::Events;
@@ -87,7 +88,10 @@ impl Connection {
     ) -> Result<()> {
         let (Plan { args, mountpoint, location }, own) = (plan, Arc::new(own));
         shutdown.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
-        own.device().inspect(|device| shutdown.vfs.inherit_lost_locks(device));
+        let inherit = |device| shutdown.vfs.inherit_lost_locks(&lock_records()?, device);
+        if let Some(Err(error)) = own.device().map(inherit) {
+            tracing::warn!(%error, "cannot open the records of locks in the runtime directory");
+        }
         let for_signals = shutdown.clone();
         // A keeper passes its signals on, so one `killall` would count twice.
         signals::watch_with(own.clone(), !args.options.restart, move || for_signals.finish())

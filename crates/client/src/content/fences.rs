@@ -120,11 +120,11 @@ impl Content {
         file.wait_for_invalidations().await;
     }
 
-    /// Like [`advance`](Self::advance) for every open file, after a lock that also guards other
-    /// files. Fails if any file cannot be advanced.
+    /// Like [`advance`](Self::advance) for every open file, because a lock may stand for any of
+    /// them. Only files without a promise cost a request. Fails if one cannot be advanced.
     pub(crate) async fn advance_all(&self) -> Result<()> {
         for file in self.services.files.all() {
-            if file.lock().open == 0 {
+            if !file.lock().has_readers() {
                 continue;
             }
             match self.revalidator.current(&system(), file.ino, true, 0).await {
@@ -132,7 +132,7 @@ impl Content {
                 Err(error) if !matches!(error.code, Code::NotFound | Code::Stale) => {
                     return Err(error);
                 }
-                _ => file.wait_for_invalidations().await,
+                _ => interrupt::wait(file.wait_for_unblocked_invalidations()).await?,
             }
         }
         Ok(())

@@ -112,10 +112,16 @@ impl HeldLocks {
         HeldLocks { locks, table, ..HeldLocks::default() }
     }
 
-    /// Reads the locks that earlier mounts have recorded in a cache, and starts recording there.
-    pub(crate) fn open_record(&self, cache: &Path, device: &str) -> io::Result<()> {
+    /// Reads the locks that earlier mounts have recorded in a directory, and starts recording there.
+    pub(crate) fn open_record(
+        &self,
+        directory: &Path,
+        device: &str,
+        file_system: u64,
+    ) -> io::Result<()> {
         let mut all = self.all();
-        all.record = Some(Record::open(cache, device, |key| all.exclusive_span(key).is_some())?);
+        let is_own = |key| all.exclusive_span(key).is_some();
+        all.record = Some(Record::open(directory, device, file_system, is_own)?);
         Ok(())
     }
 
@@ -168,8 +174,9 @@ impl HeldLocks {
     pub fn add(&self, ino: Ino, lock: &RecordLock, one_client: bool) {
         let mut all = self.all();
         let held = all.held.entry((ino, lock.owner)).or_default();
+        let has_refusal = held.iter().any(|it| it.has_refusal && it.meets(lock));
         cut(held, range_of(lock), lock.kind);
-        held.push(HeldRange::new(lock, one_client));
+        held.push(HeldRange { has_refusal, ..HeldRange::new(lock, one_client) });
         self.save(HELD, (ino, lock.owner), held);
         self.release(LOST, &mut all.lost, ino, lock);
     }
@@ -224,7 +231,7 @@ impl HeldLocks {
     pub(crate) fn take_refusal(&self, ino: Ino, lock: &RecordLock) -> bool {
         let mut all = self.all();
         let held = all.held.get_mut(&(ino, lock.owner)).into_iter().flatten();
-        held.filter(|it| it.kind.meets(lock.kind) && it.range.overlaps(range_of(lock)))
+        held.filter(|it| it.meets(lock))
             .fold(false, |found, it| found | std::mem::take(&mut it.has_refusal))
     }
 
@@ -273,12 +280,12 @@ impl HeldLocks {
 
     /// Whether the owner holds an exclusive lock on a byte of the range.
     pub fn exclusive(&self, ino: Ino, lock: &RecordLock) -> bool {
-        let range = range_of(lock);
         let all = self.all();
-        let held = all.held.get(&(ino, lock.owner));
-        let is_one =
-            |h: &HeldRange| h.exclusive && h.kind.meets(lock.kind) && h.range.overlaps(range);
-        held.is_some_and(|held| held.iter().any(is_one))
+        all.held
+            .get(&(ino, lock.owner))
+            .into_iter()
+            .flatten()
+            .any(|it| it.exclusive && it.meets(lock))
     }
 
     /// Whether the owner holds a lock on the inode that is shared only within this mount.
@@ -342,6 +349,11 @@ impl HeldRange {
     fn new(lock: &RecordLock, one_client: bool) -> HeldRange {
         let RecordLock { kind, exclusive, pid, .. } = *lock;
         HeldRange { range: range_of(lock), kind, exclusive, one_client, pid, has_refusal: false }
+    }
+
+    /// Whether a request of its owner replaces or releases a part of it.
+    fn meets(&self, lock: &RecordLock) -> bool {
+        self.kind.meets(lock.kind) && self.range.overlaps(range_of(lock))
     }
 
     /// Any process may be working for the former holder, so each must lock all of the lost range.
@@ -440,6 +452,8 @@ mod tests {
         assert!(!successor_reports());
         locks.mark_refused(Ino(2), Range::new(0, 4096));
         assert!(successor_reports());
+        locks.add(Ino(2), &first, false);
+        assert!(successor_reports(), "also after locking again");
         locks.remove(Ino(2), &first);
         locks.add(Ino(2), &first, false);
         assert!(!successor_reports());

@@ -1,8 +1,8 @@
-//! The file `locks` in the cache directory, which lists the exclusive locks for the next mount.
+//! The record of a mount's exclusive locks for later mounts: a file named by its device number.
 //!
 //! A program can outlive its mount, and reach the file by its path on the next one. There, its lock
-//! counts as lost until it closes its old descriptor. No program outlives the machine, so the file
-//! is never synced.
+//! counts as lost until it closes its old descriptor. No program outlives the machine, so the
+//! records are in the runtime directory. Only its own mount changes a record.
 
 use super::detached;
 use dfs_core::Ino;
@@ -11,13 +11,13 @@ use dfs_core::name::Name;
 use dfs_proto::{convert, v1};
 use prost::Message;
 use std::collections::HashMap;
-use std::fs::File;
-use std::io::{self, Read};
+use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The longest wait for a search. Inspecting a process can block while that waits for this mount.
 const SEARCH_WAIT: Duration = Duration::from_secs(1);
@@ -25,15 +25,18 @@ const SEARCH_WAIT: Duration = Duration::from_secs(1);
 /// The size of a slot, which has a length-delimited [`Entry`]. The length 0 marks a free one.
 const SLOT: usize = 512;
 
+/// The suffix of a record that is being created.
+const NEW: &str = ".new";
+
 /// The exclusive locks of one owner on one file.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Entry {
     /// One lock that spans them all.
     #[prost(message, required, tag = "1")]
     pub(super) lock: v1::ReclaimLock,
-    /// The device number of the mount.
-    #[prost(string, tag = "2")]
-    device: String,
+    /// 0 if the server has not reported its ID.
+    #[prost(uint64, tag = "5")]
+    file_system: u64,
     #[prost(uint64, tag = "3")]
     dir: u64,
     /// Empty if it is unknown.
@@ -55,8 +58,10 @@ impl Entry {
 /// A lock of an earlier mount.
 #[derive(Clone, Debug)]
 struct Earlier {
-    slot: usize,
     entry: Entry,
+    device: String,
+    /// When its record last changed.
+    recorded: SystemTime,
     /// A process that relied on it at the last search.
     holder: u32,
 }
@@ -64,7 +69,7 @@ struct Earlier {
 #[derive(Debug)]
 pub(super) struct Record {
     file: File,
-    device: String,
+    file_system: u64,
     /// The slots and entries of this mount, by inode and owner.
     own: HashMap<(Ino, u64), (usize, Entry)>,
     earlier: Vec<Earlier>,
@@ -75,34 +80,43 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Opens the file for the mount with this device number. An earlier daemon of the same mount
+    /// Creates the record of the mount with this device number. An earlier daemon of the same mount
     /// has left the entries whose inode and owner satisfy `is_own`.
     pub(super) fn open(
-        cache: &Path,
+        directory: &Path,
         device: &str,
+        file_system: u64,
         is_own: impl Fn((Ino, u64)) -> bool,
     ) -> io::Result<Record> {
-        let (mut options, mut bytes) = (File::options(), Vec::new());
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let mut file = options.open(cache.join("locks"))?;
-        file.read_to_end(&mut bytes)?;
-        let (own, earlier, search, free, has_failed) = Default::default();
-        let mut record =
-            Record { file, device: device.to_owned(), own, earlier, search, free, has_failed };
-        for (slot, bytes) in bytes.chunks(SLOT).enumerate() {
-            let entry = Entry::decode_length_delimited(bytes).unwrap_or_default();
-            let key = (Ino(entry.lock.ino), entry.lock.owner);
-            if entry.device.is_empty() {
-                record.free.push(slot);
-            } else if entry.device != device {
-                record.earlier.push(Earlier { slot, entry, holder: 0 });
-            } else if is_own(key) && !record.own.contains_key(&key) {
-                record.own.insert(key, (slot, entry));
-            } else {
+        let (mut inherited, mut earlier, attached) =
+            (Vec::new(), Vec::new(), detached::attached_devices());
+        for file in fs::read_dir(directory)? {
+            let file = file?;
+            let name = file.file_name().to_string_lossy().into_owned();
+            if name == device {
                 // The kernel reuses a device number only when all its files are closed.
-                record.release(slot);
+                inherited = read(&file.path())?;
+            } else if !attached.contains(&name) && !name.ends_with(NEW) {
+                let (entries, recorded) = (read(&file.path())?, file.metadata()?.modified()?);
+                let entries = entries.into_iter().filter(|it| it.file_system == file_system);
+                earlier.extend(entries.map(|entry| Earlier {
+                    entry,
+                    device: name.clone(),
+                    recorded,
+                    holder: 0,
+                }));
             }
         }
+        // The daemon that had this number before may still be writing to its file.
+        let new = directory.join(format!("{device}{NEW}"));
+        let file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+        let (own, search, free, has_failed) = Default::default();
+        let mut record = Record { file, file_system, own, earlier, search, free, has_failed };
+        for entry in inherited.into_iter().filter(|it| is_own((Ino(it.lock.ino), it.lock.owner))) {
+            record.put(entry.lock, entry.place());
+        }
+        fs::rename(new, directory.join(device))?;
         if !record.earlier.is_empty() {
             record.search_holders();
         }
@@ -113,11 +127,11 @@ impl Record {
     pub(super) fn put(&mut self, lock: v1::ReclaimLock, place: Option<(Ino, Name)>) {
         let place = place.map(|(dir, name)| (dir.0, name.as_bytes().to_vec()));
         let (key, (dir, name)) = ((Ino(lock.ino), lock.owner), place.unwrap_or_default());
-        let entry = Entry { lock, device: self.device.clone(), dir, name };
+        let entry = Entry { lock, file_system: self.file_system, dir, name };
         let slot = match self.own.get(&key) {
             Some((_, old)) if *old == entry => return,
             Some((slot, _)) => *slot,
-            None => self.free.pop().unwrap_or(self.own.len() + self.earlier.len()),
+            None => self.free.pop().unwrap_or(self.own.len()),
         };
         self.write(slot, &entry.encode_length_delimited_to_vec());
         self.own.insert(key, (slot, entry));
@@ -125,7 +139,8 @@ impl Record {
 
     pub(super) fn remove(&mut self, key: (Ino, u64)) {
         if let Some((slot, _)) = self.own.remove(&key) {
-            self.release(slot);
+            self.write(slot, &[0]);
+            self.free.push(slot);
         }
     }
 
@@ -160,25 +175,16 @@ impl Record {
 
     fn set_holders(&mut self, holders: Vec<Option<u32>>) {
         for (lock, holder) in std::mem::take(&mut self.earlier).into_iter().zip(holders) {
-            match holder {
-                Some(holder) => {
-                    if holder != lock.holder {
-                        let name = lock.entry.name.escape_ascii();
-                        tracing::warn!(pid = holder, %name, "a program has lost its lock with an earlier mount, and must close the file");
-                    }
-                    self.earlier.push(Earlier { holder, ..lock });
-                }
-                None => self.release(lock.slot),
+            let Some(holder) = holder else { continue };
+            if holder != lock.holder {
+                let name = lock.entry.name.escape_ascii();
+                tracing::warn!(pid = holder, %name, "a program has lost its lock with an earlier mount, and must close the file");
             }
+            self.earlier.push(Earlier { holder, ..lock });
         }
     }
 
-    fn release(&mut self, slot: usize) {
-        self.write(slot, &[0]);
-        self.free.push(slot);
-    }
-
-    /// Locks must keep working on a full or failed disk.
+    /// Locks must keep working if the runtime directory is full.
     fn write(&mut self, slot: usize, bytes: &[u8]) {
         if let Err(error) = self.file.write_all_at(bytes, (slot * SLOT) as u64)
             && !std::mem::replace(&mut self.has_failed, true)
@@ -188,14 +194,29 @@ impl Record {
     }
 }
 
+/// The entries of a record.
+fn read(path: &Path) -> io::Result<Vec<Entry>> {
+    let bytes = fs::read(path)?;
+    let used = bytes.chunks(SLOT).filter(|slot| slot[0] != 0);
+    let decode = |slot| {
+        let entry = Entry::decode_length_delimited(slot);
+        entry.inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot read a recorded lock")).ok()
+    };
+    Ok(used.filter_map(decode).collect())
+}
+
 /// A process that still relies on each lock, if there is one.
 fn holders(locks: &[Earlier]) -> Vec<Option<u32>> {
     let (processes, mut files) = (Vec::from_iter(detached::processes()), HashMap::new());
-    let holder = |Earlier { entry, holder, .. }: &Earlier| {
-        let file = (entry.device.clone(), entry.lock.ino);
-        [holder].into_iter().chain(&processes).copied().find(|&pid| {
-            entry.may_belong_to(pid)
-                && files.entry(pid).or_insert_with(|| detached::files_of(pid)).contains(&file)
+    let holder = |Earlier { entry, device, recorded, holder }: &Earlier| {
+        let file = (device.clone(), entry.lock.ino);
+        let candidates = [holder].into_iter().chain(&processes).copied();
+        candidates.filter(|pid| entry.may_belong_to(*pid)).find(|&pid| {
+            match files.entry(pid).or_insert_with(|| detached::files_of(pid)) {
+                Some(files) => files.contains(&file),
+                // Without evidence of a close, the lock lasts as long as the process that took it.
+                None => pid == entry.lock.pid && detached::runs_since(pid, *recorded),
+            }
         })
     };
     locks.iter().map(holder).collect()

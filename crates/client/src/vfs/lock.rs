@@ -14,6 +14,8 @@ use dfs_core::lock::Kind;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
+use std::io;
+use std::path::Path;
 
 /// The byte of `NAME-shm` that is locked by all who map it (`UNIX_SHM_DMS` in SQLite's
 /// `os_unix.c`).
@@ -29,12 +31,10 @@ impl Vfs {
             && self.client.metadata.last_name(ino).is_none_or(|n| n.as_bytes().ends_with(b"-shm"))
     }
 
-    /// Counts the exclusive locks of earlier mounts with this cache as lost, and records the new ones
-    /// for the next mount. `device` is this mount's number, as `major:minor`.
-    pub fn inherit_lost_locks(&self, device: &str) {
-        if let Err(error) = self.client.locks.open_record(&self.client.config.cache_dir, device) {
-            tracing::warn!(%error, "cannot open the record of locks in the cache directory");
-        }
+    /// Counts the exclusive locks that detached mounts have recorded in `directory` as lost, and
+    /// records this mount's there. `device` is its number, as `major:minor`.
+    pub fn inherit_lost_locks(&self, directory: &Path, device: &str) -> io::Result<()> {
+        self.client.locks.open_record(directory, device, self.client.session.file_system())
     }
 
     fn record_locks(&self, ino: Ino, owner: u64) {
@@ -132,6 +132,7 @@ impl Vfs {
                 return Err(e);
             }
         };
+        let is_first = one_client || !self.client.locks.any(ino, lock);
         self.client.locks.add(ino, lock, one_client);
         self.record_locks(ino, lock.owner);
         if let Some(attr) = reply.attr {
@@ -140,8 +141,12 @@ impl Vfs {
             let attr = self.client.metadata.store_attr(stamp, &mark, attr);
             self.content.advance(&attr).await;
         }
-        if one_client {
-            self.revalidate_open_files(creds, ino, lock).await?;
+        if let Err(error) = self.content.advance_all().await {
+            // A later lock may cover bytes that its owner had locked before.
+            if is_first {
+                self.unlock(creds, ino, lock).await?;
+            }
+            return Err(error);
         }
         // The reply, and fetching the newest version, can take longer than the session lease.
         match self.content.services.files.lock_losses(ino) == losses {
@@ -161,21 +166,6 @@ impl Vfs {
             true => Err(FsError::new(Code::Io, "mapped stores are in the recovery area")),
             false => Ok(()),
         }
-    }
-
-    /// Revalidates all open files, since the index's log and database may have been opened before
-    /// another machine wrote them.
-    async fn revalidate_open_files(
-        &self,
-        creds: &Credentials,
-        ino: Ino,
-        lock: &RecordLock,
-    ) -> Result<()> {
-        let current = self.content.advance_all().await;
-        if current.is_err() {
-            self.unlock(creds, ino, lock).await?;
-        }
-        current
     }
 
     /// Whether the file is open in a way that allows a writable mapping.
