@@ -310,6 +310,26 @@ fn regression_database_that_keeps_its_lease_is_not_saved_without_its_journal() {
 }
 
 #[test]
+fn regression_journal_ends_only_when_its_database_is_saved() {
+    let ends: [Change; 3] = [
+        |file, _| file.set_len(0),
+        |file, _| file.write_all_at(&[0; 28], 0),
+        |_, path| fs::remove_file(path),
+    ];
+    world::run(LIMIT, move |w| {
+        let (_server, a, b) = w.two_mounts();
+        for (round, end) in (1..).zip(ends) {
+            let [database, journal] =
+                ["db", "db-journal"].map(|it| File::create(a.at(it)).unwrap());
+            journal.write_all_at(b"undo", 0).and(database.write_all_at(&[round; 512], 0)).unwrap();
+            database.sync_all().and(database.write_all_at(&[round; 512], 512)).unwrap();
+            end(&journal, &a.at("db-journal")).unwrap();
+            assert_eq!(fs::read(b.at("db")).unwrap(), [round; 1024]);
+        }
+    });
+}
+
+#[test]
 fn regression_lock_of_a_replaced_mount_counts_as_lost_until_its_file_is_closed() {
     world::run(LIMIT, |w| {
         let (server, mut a, b) = w.two_mounts_with_short_sessions();

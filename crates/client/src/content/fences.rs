@@ -2,6 +2,7 @@
 //! lock is released, and a new lock holder reads the newest version (PROTOCOL 4.6).
 
 use super::Content;
+use crate::content::commit::sqlite_journal;
 use crate::content::file::State;
 use crate::content::file::pages::Pages;
 use crate::content::remote::system;
@@ -19,6 +20,11 @@ impl Content {
             Some(file) => self.committer.commit(&file).await,
             None => Ok(()),
         }
+    }
+
+    /// Commits the work that depends on a file, before one of its names is removed.
+    pub(crate) async fn save_dependents(&self, ino: Ino) -> Result<()> {
+        sqlite_journal::before_end(&self.committer, ino).await
     }
 
     /// Commits a file that is about to replace another or to get its first name, so that no client

@@ -12,7 +12,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Result};
+use dfs_core::{Ino, Result, sqlite};
 use dfs_proto::{convert, v1};
 
 /// The inode that loses a name.
@@ -34,6 +34,11 @@ impl Vfs {
         let services = &self.content.services;
         let guard =
             lost_locks::guard(services, || vec![Subject::Name((dir, name.clone()))]).await?;
+        if sqlite::database_of_journal(name.as_bytes()).is_some()
+            && let Some(journal) = self.victim(creds, dir, &name).await?
+        {
+            self.content.save_dependents(journal).await?;
+        }
         let place = self.client.pending.queue.push_waiting_removal(creds.uid).guarded(guard);
         let origin = self.client.pending.queue.origin(creds.uid, None);
         let victim = self.victim(creds, dir, &name).await?;

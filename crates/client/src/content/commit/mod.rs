@@ -16,7 +16,7 @@ mod plan;
 mod recall;
 pub(super) mod rescue;
 pub(super) mod sender;
-mod sqlite_journal;
+pub(super) mod sqlite_journal;
 pub(super) mod upload;
 
 use crate::content::commit::early::EarlyClose;

@@ -2,14 +2,14 @@
 //!
 //! That data may be a part of a transaction, which only the journal can roll back. It is therefore
 //! committed after the journal, and enters the recovery area before it. In this order, a crash never
-//! leaves it in the cache alone.
+//! leaves it in the cache alone. Conversely, the journal ends only when all of it is committed.
 
 use super::Committer;
 use crate::client::BoxFuture;
-use crate::content::file::File;
+use crate::content::file::{File, State};
 use crate::content::services::Services;
 use crate::handover::Loss;
-use dfs_core::{Code, FsError, Result, sqlite};
+use dfs_core::{Code, FsError, Ino, Result, sqlite};
 use std::sync::Arc;
 
 /// The reason recorded in the recovery area.
@@ -41,11 +41,25 @@ pub(super) fn save<'a>(
     })
 }
 
+/// Commits the database of a journal that is about to be emptied, invalidated or removed. Without
+/// `synchronous=FULL`, the server may have only a part of the transaction.
+pub(crate) async fn before_end(committer: &Arc<Committer>, journal: Ino) -> Result<()> {
+    let services = &committer.services;
+    let Some(journal) = services.files.journal(journal) else { return Ok(()) };
+    for database in services.files.all() {
+        let is_running = |state: &State| state.has_work() && state.machine.writers() > 0;
+        if is_running(&database.lock()) && is_journal_of(services, &journal, &database) {
+            Box::pin(committer.commit(&database)).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Moves the unsaved data of a refused journal's database to the recovery area, and keeps a running
 /// transaction from writing more. Fails if that data is still in the cache.
 pub(super) async fn give_up_database(committer: &Arc<Committer>, journal: &File) -> Result<()> {
     let services = &committer.services;
-    if !services.files.journals().iter().any(|it| it.ino == journal.ino) {
+    if services.files.journal(journal.ino).is_none() {
         return Ok(());
     }
     let is_running = journal.lock().machine.writers() > 0;

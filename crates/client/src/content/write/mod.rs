@@ -8,8 +8,8 @@ mod clone;
 mod truncate;
 
 use crate::cache::WorkingFile;
-use crate::content::commit::Committer;
 use crate::content::commit::upload::Uploader;
+use crate::content::commit::{Committer, sqlite_journal};
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, WritePosition};
 use crate::content::file::merge::WriteBack;
@@ -68,6 +68,9 @@ impl Writer {
         if data.is_empty() {
             return Ok(0);
         }
+        if at == WritePosition::Offset(0) {
+            sqlite_journal::before_end(&self.committer, handle.file.ino).await?;
+        }
         let written = self.write_parts(&handle, at, data, kill_suid).await?;
         if handle.flags.sync {
             self.sync(&handle).await?;
@@ -121,7 +124,8 @@ impl Writer {
     ) -> Option<Result<usize>> {
         let handle = self.services.files.writable_handle(fh).ok()?;
         let (file, flags) = (&handle.file, handle.flags);
-        if data.is_empty() || flags.sync || flags.append {
+        let may_end_journal = off == 0 && self.services.files.journal(file.ino).is_some();
+        if data.is_empty() || flags.sync || flags.append || may_end_journal {
             return None;
         }
         self.services.client.session.lease_left()?;

@@ -2,6 +2,7 @@
 
 use super::Writer;
 use crate::cache::WorkingFile;
+use crate::content::commit::sqlite_journal;
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, WritePosition};
 use crate::content::lease::LeaseRequest;
@@ -34,6 +35,7 @@ impl Writer {
             Some(handle) => lost_locks::admit_write(&self.services, handle).await?,
             None => lost_locks::admit(&self.services, &subject).await?,
         }
+        sqlite_journal::before_end(&self.committer, file.ino).await?;
         let mut squeezed = false;
         loop {
             self.services.leases.lease(file, lease_request).await?;

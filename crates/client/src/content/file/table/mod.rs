@@ -174,6 +174,12 @@ impl FileTable {
         }
     }
 
+    /// The file, if it may be a SQLite journal.
+    pub(crate) fn journal(&self, ino: Ino) -> Option<Arc<File>> {
+        let files = self.files.lock();
+        files.journals.contains(&ino).then(|| files.known.get(&ino).cloned())?
+    }
+
     /// The files that may be SQLite journals.
     pub(crate) fn journals(&self) -> Vec<Arc<File>> {
         let Files { journals, known, .. } = &mut *self.files.lock();
