@@ -127,8 +127,8 @@ impl Content {
     }
 
     /// Like [`advance`](Self::advance) for every open file, because a lock may stand for any of
-    /// them. Only files without a promise cost a request. Fails if one cannot be advanced.
-    pub(crate) async fn advance_all(&self) -> Result<()> {
+    /// them. Only files without a promise cost a request.
+    pub(crate) async fn advance_all(&self) {
         for file in self.services.files.all() {
             if !file.lock().has_readers() {
                 continue;
@@ -136,12 +136,17 @@ impl Content {
             match self.revalidator.current(&system(), file.ino, true, 0).await {
                 // A deleted file gets no new versions.
                 Err(error) if !matches!(error.code, Code::NotFound | Code::Stale) => {
-                    return Err(error);
+                    // It may be unrelated to the lock. A reader retries and gets the error itself.
+                    tracing::debug!(ino = %file.ino, %error, "cannot catch up with a record lock");
+                    let mut state = file.lock();
+                    state.must_reach = state.must_reach.max(state.view.working.version() + 1);
+                    drop(state);
+                    self.services.page_cache.invalidate_unchanged(&file, Range::ALL);
                 }
-                _ => interrupt::wait(file.wait_for_unblocked_invalidations()).await?,
+                _ => {}
             }
+            file.wait_for_unblocked_invalidations().await;
         }
-        Ok(())
     }
 
     /// Stages an attribute change for the next commit, if the inode is open for writing under a

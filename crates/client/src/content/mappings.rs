@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The longest wait for the kernel to drop pages.
 pub(super) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
-/// The longest wait of a read for that drop, which may in turn be waiting for the read's pages.
+/// How long after its start reads wait for that drop, which may in turn be waiting for their pages.
 const READ_DELAY_MAX: Duration = Duration::from_millis(20);
 /// How long after an acknowledgement, and at which intervals, reads wait for the change to end.
 const CHANGE_MAX: Duration = Duration::from_secs(1);
@@ -33,8 +33,8 @@ pub(crate) struct DelayedAcks {
     count: u32,
     /// The file was current when they arrived, and stays so while they hold the change back.
     keep_current: bool,
-    /// When the last one was sent.
-    sent_at: Option<Instant>,
+    /// When the last one was delayed or sent.
+    updated_at: Option<Instant>,
 }
 
 impl DelayedAcks {
@@ -54,15 +54,15 @@ pub(super) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'sta
     }
     state.delayed_acks.count += 1;
     state.delayed_acks.keep_current = is_current;
-    (state.shown_size, state.pages) = (state.size_of_pages(), state.pages.some());
+    state.delayed_acks.updated_at = Some(Instant::now());
     drop(state);
     // All of them, because further changes are not announced until there is a new promise.
-    services.page_cache.invalidate(&file, 0);
+    services.page_cache.invalidate_unchanged(&file, Range::ALL);
     Some(Box::pin(async move {
         let _ = timeout(DROP_PAGES_MAX, file.wait_for_unblocked_invalidations()).await;
         let mut state = file.lock();
         state.delayed_acks.count -= 1;
-        state.delayed_acks.sent_at = Some(Instant::now());
+        state.delayed_acks.updated_at = Some(Instant::now());
         file.changed.notify_waiters();
     }))
 }
@@ -75,16 +75,16 @@ pub(super) async fn before_load(
     revalidator: &Revalidator,
     file: &File,
 ) -> Result<()> {
+    let age = || file.lock().delayed_acks.updated_at.map_or(Duration::MAX, |at| at.elapsed());
     let acknowledged = file.wait_until(|state| state.delayed_acks.count == 0);
-    if timeout(READ_DELAY_MAX, acknowledged).await.is_err() {
+    if timeout(READ_DELAY_MAX.saturating_sub(age()), acknowledged).await.is_err() {
         return Ok(());
     }
     let mut pause = Duration::ZERO;
     while !is_current(services, file) && !services.client.is_unreachable() {
         if !pause.is_zero() {
             // The server grants no promise during a change, and none for a hot file.
-            let sent_at = file.lock().delayed_acks.sent_at;
-            if sent_at.is_none_or(|at| at.elapsed() > CHANGE_MAX) {
+            if age() > CHANGE_MAX {
                 break;
             }
             interrupt::wait(sleep(pause)).await?;

@@ -132,7 +132,6 @@ impl Vfs {
                 return Err(e);
             }
         };
-        let is_first = one_client || !self.client.locks.any(ino, lock);
         self.client.locks.add(ino, lock, one_client);
         self.record_locks(ino, lock.owner);
         if let Some(attr) = reply.attr {
@@ -141,13 +140,7 @@ impl Vfs {
             let attr = self.client.metadata.store_attr(stamp, &mark, attr);
             self.content.advance(&attr).await;
         }
-        if let Err(error) = self.content.advance_all().await {
-            // A later lock may cover bytes that its owner had locked before.
-            if is_first {
-                self.unlock(creds, ino, lock).await?;
-            }
-            return Err(error);
-        }
+        self.content.advance_all().await;
         // The reply, and fetching the newest version, can take longer than the session lease.
         match self.content.services.files.lock_losses(ino) == losses {
             true => Ok(()),

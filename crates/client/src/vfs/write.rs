@@ -74,10 +74,7 @@ impl Vfs {
             && let Ok(handle) = services.files.handles.get(fh)
             && !handle.flags.direct
         {
-            let mut state = handle.file.lock();
-            state.shown_size = state.size_of_pages();
-            drop(state);
-            services.page_cache.invalidate_range(&handle.file, Range::of_len(off, len as u64));
+            services.page_cache.invalidate_unchanged(&handle.file, Range::of_len(off, len as u64));
         }
     }
 

@@ -26,6 +26,14 @@ impl PageCache {
         self.invalidate_marked(file, range, self.mark_stale(file));
     }
 
+    /// Likewise, for a file that stays on its version.
+    pub(crate) fn invalidate_unchanged(&self, file: &Arc<File>, range: Range) {
+        let mut state = file.lock();
+        (state.shown_size, state.pages) = (state.size_of_pages(), state.pages.some());
+        drop(state);
+        self.invalidate_range(file, range);
+    }
+
     /// Tells a successor to invalidate the file, until the mark is dropped. It must leave other files
     /// alone, because the kernel would ignore where a read in progress ends.
     pub(crate) fn mark_stale(&self, file: &File) -> Option<Mark> {

@@ -100,6 +100,23 @@ fn regression_record_lock_waits_for_the_invalidation_of_the_old_version() {
     });
 }
 
+#[test]
+fn file_that_cannot_follow_a_lock_fails_only_its_own_reads() {
+    run(async {
+        let rig = Rig::new().await;
+        rig.fake.lock().put(7, b"old");
+        rig.promise(7);
+        let (fh, content) = (rig.open(7, "r").await, &rig.content);
+        assert_eq!(content.read(fh, 0, 9).await.unwrap(), b"old");
+        rig.fake.lock().refuse = Some(Code::AccessDenied);
+        rig.publish(7, b"new");
+        content.advance_all().await;
+        assert_eq!(content.read(fh, 0, 9).await.unwrap_err().code, Code::AccessDenied);
+        rig.fake.lock().refuse = None;
+        assert_eq!(content.read(fh, 0, 9).await.unwrap(), b"new");
+    });
+}
+
 /// The larger size exceeds what is copied to memory.
 #[test]
 fn regression_page_that_is_written_back_during_its_invalidation_undoes_no_remote_write() {

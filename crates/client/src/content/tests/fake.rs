@@ -36,7 +36,7 @@ pub(super) struct Store {
     pub(super) objects: HashMap<(u64, u64, u32), Vec<u8>>,
     /// The last version or grant number.
     pub(super) next: u64,
-    /// Refuse commits with this. `NotPermitted` also applies to rescues.
+    /// Refuse commits with this. `NotPermitted` also applies to rescues, `AccessDenied` to reads.
     pub(super) refuse: Option<Code>,
     /// Another client holds the lease.
     pub(super) taken: bool,
@@ -160,9 +160,9 @@ impl Store {
     }
 
     fn content(&mut self, ino: u64, have: u64, max: u32, from: u64) -> Result<ContentRep> {
-        if !self.files.contains_key(&ino) {
-            return Err(FsError::from(Code::NotFound));
-        }
+        let missing = (!self.files.contains_key(&ino)).then_some(Code::NotFound);
+        let denied = self.refuse.filter(|code| *code == Code::AccessDenied);
+        missing.or(denied).map_or(Ok(()), Err)?;
         let mut reply = ContentRep {
             mark: Some(self.mark()),
             attr: Some(convert::attr_to(&self.attr(ino))),
