@@ -17,7 +17,7 @@ use crate::interrupt;
 use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// The longest wait for the kernel to drop pages.
 pub(super) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
@@ -56,6 +56,7 @@ pub(super) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'sta
     state.delayed_acks.keep_current = is_current;
     state.delayed_acks.updated_at = Some(Instant::now());
     drop(state);
+    file.changed.notify_waiters();
     // All of them, because further changes are not announced until there is a new promise.
     services.page_cache.invalidate_unchanged(&file, Range::ALL);
     Some(Box::pin(async move {
@@ -84,10 +85,11 @@ pub(super) async fn before_load(
     while !is_current(services, file) && !services.client.is_unreachable() {
         if !pause.is_zero() {
             // The server grants no promise during a change, and none for a hot file.
-            if age() > CHANGE_MAX {
+            // The next change waits for a drop of these pages.
+            let next = timeout(pause, file.wait_until(|state| state.delayed_acks.count > 0));
+            if age() > CHANGE_MAX || interrupt::wait(next).await?.is_ok() {
                 break;
             }
-            interrupt::wait(sleep(pause)).await?;
         }
         match revalidator.current(&system(), file.ino, true, 0).await {
             Ok(_) => pause = CHANGE_BACKOFF.after(pause),
