@@ -108,6 +108,22 @@ fn regression_mapped_store_of_the_earlier_value_replaces_a_remote_write() {
 }
 
 #[test]
+fn regression_mapping_shows_a_remote_write_that_directly_precedes_a_server_restart() {
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts();
+        std::fs::write(b.at("f"), "0").unwrap();
+        let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+        let mapping = Mapping::new(&file, 1, Sharing::Shared, false).unwrap();
+        assert_eq!(mapping.get(0, 1), b"0");
+        for byte in [b"1", b"2", b"3"] {
+            write_at(&b.at("f"), 0, byte);
+            server.kill_and_restart();
+            assert_eq!(mapping.get(0, 1), byte);
+        }
+    });
+}
+
+#[test]
 fn regression_mapped_store_that_overlaps_a_part_of_a_remote_write_is_kept_aside() {
     world::run(LIMIT, |w| {
         let (server, default, b) = w.two_mounts();

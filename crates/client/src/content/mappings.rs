@@ -70,7 +70,7 @@ pub(super) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'sta
 
 /// Brings a file that may be mapped to its current version, before the kernel loads pages of it.
 ///
-/// Errors: `Interrupted`. After any other failure, the cached version is served.
+/// Errors: those of revalidating it.
 pub(super) async fn before_load(
     services: &Services,
     revalidator: &Revalidator,
@@ -82,7 +82,9 @@ pub(super) async fn before_load(
         return Ok(());
     }
     let mut pause = Duration::ZERO;
-    while !is_current(services, file) && !services.client.is_unreachable() {
+    // In an outage the cached version is served, unless another client is known to change the file.
+    let is_shared = || file.lock().delayed_acks.updated_at.is_some();
+    while !is_current(services, file) && (is_shared() || !services.client.is_unreachable()) {
         if !pause.is_zero() {
             // The server grants no promise during a change, and none for a hot file.
             // The next change waits for a drop of these pages.
@@ -93,11 +95,9 @@ pub(super) async fn before_load(
         }
         match revalidator.current(&system(), file.ino, true, 0).await {
             Ok(_) => pause = CHANGE_BACKOFF.after(pause),
-            Err(error) if error.code == Code::Interrupted => return Err(error),
-            Err(error) => {
-                tracing::debug!(ino = %file.ino, %error, "cannot revalidate a mappable file");
-                break;
-            }
+            // A deleted file gets no new versions.
+            Err(error) if matches!(error.code, Code::NotFound | Code::Stale) => break,
+            Err(error) => return Err(error),
         }
     }
     Ok(())
