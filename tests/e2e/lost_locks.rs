@@ -222,7 +222,8 @@ fn regression_unsaved_pages_of_a_database_are_saved_only_after_its_journal() {
                 file.write_all_at(&[1; 512], 0).and_then(|()| file.sync_all()).unwrap();
                 file
             });
-            files.iter().for_each(|file| file.write_all_at(&[2; 512], 0).unwrap());
+            // Journals first, as in SQLite: a new header would commit the database.
+            files.iter().rev().for_each(|file| file.write_all_at(&[2; 512], 0).unwrap());
             relay.cut();
             for name in ["saved", "refused"] {
                 locked(&b.at(name)).unlock().unwrap();
