@@ -1,6 +1,7 @@
 //! The content layer's handlers for events from the metadata layer and the session.
 
-use super::{Content, lost_locks, mappings};
+use super::read::mappings;
+use super::{Content, lost_locks};
 use crate::client::{BoxFuture, ContentHooks, ReclaimState};
 use crate::direct_send;
 use crate::transport::Sent;
@@ -160,7 +161,7 @@ impl ContentHooks for Content {
     fn resumed(&self) {
         // Callback promises are gone, so open files must be revalidated or held.
         for file in self.services.files.all() {
-            file.lock().delayed_acks.expire();
+            file.lock().delayed_acks.keep_current = false;
             self.attr_changed(file.ino);
         }
     }

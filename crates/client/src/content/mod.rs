@@ -49,7 +49,6 @@ mod hooks;
 mod kernel;
 mod lease;
 pub(crate) mod lost_locks;
-mod mappings;
 mod open;
 mod orphans;
 mod read;

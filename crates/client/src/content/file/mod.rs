@@ -11,9 +11,8 @@ pub(super) mod view;
 
 use crate::cache::WorkingFile;
 use crate::content::file::manifest::Manifest;
-use crate::content::file::pages::Pages;
+use crate::content::file::pages::{DelayedAcks, Pages};
 use crate::content::file::view::{View, base_size};
-use crate::content::mappings::DelayedAcks;
 use crate::pending::queue::fences::Origin;
 use crate::wait;
 use batch::Batch;

@@ -4,6 +4,7 @@ use dfs_core::Ino;
 use dfs_core::planted::{Fault, planted};
 use lru::LruCache;
 use std::num::NonZeroUsize;
+use tokio::time::Instant;
 
 /// Maximum number of inodes whose page cache state is remembered.
 const REMEMBERED_MAX: usize = 65_536;
@@ -38,6 +39,16 @@ impl Pages {
     pub(crate) fn some(self) -> Pages {
         if let Pages::All(ver) = self { Pages::Of(ver) } else { self }
     }
+}
+
+/// The invalidations of one file whose acknowledgements wait until its pages are dropped.
+#[derive(Debug, Default)]
+pub(crate) struct DelayedAcks {
+    pub(crate) count: u32,
+    /// The file was current when they arrived, and stays so while the server waits for them.
+    pub(crate) keep_current: bool,
+    /// When the last one was delayed or sent.
+    pub(crate) updated_at: Option<Instant>,
 }
 
 /// The page cache state of inodes that have no `File`.

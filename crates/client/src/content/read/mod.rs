@@ -5,6 +5,7 @@
 //! cache is full or has failed, the read bypasses it.
 
 pub(super) mod fetch;
+pub(super) mod mappings;
 pub(super) mod prefetch;
 pub(super) mod revalidate;
 mod seek;
@@ -14,7 +15,6 @@ use crate::cache::ReadOutcome;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::view::View;
-use crate::content::mappings;
 use crate::content::read::fetch::{Fetcher, ROUNDS};
 use crate::content::read::revalidate::Revalidator;
 use crate::content::services::Services;

@@ -2,7 +2,7 @@
 
 use super::file::{State, TokenFile};
 use super::{Tokens, repeatable};
-use crate::content::mappings::DROP_PAGES_MAX;
+use crate::content::read::mappings::DROP_PAGES_MAX;
 use crate::content::remote::system;
 use dfs_core::limits::RECALL_HARD;
 use dfs_core::planted::{Fault, planted};

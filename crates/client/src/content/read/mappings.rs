@@ -5,14 +5,14 @@
 //! loaded again from the current version.
 //!
 //! Each wait is bounded, so a page can still be outdated. Its write-back is then not
-//! [timely](is_timely), and [`super::file::merge`] refuses it instead of guessing its stores.
+//! [timely](is_timely), and the merge refuses it instead of guessing its stores.
 
-use super::file::File;
-use super::read::revalidate::Revalidator;
-use super::remote::system;
-use super::services::Services;
+use super::revalidate::Revalidator;
 use crate::backoff::Backoff;
 use crate::client::BoxFuture;
+use crate::content::file::File;
+use crate::content::remote::system;
+use crate::content::services::Services;
 use crate::interrupt;
 use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
@@ -20,32 +20,15 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// The longest wait for the kernel to drop pages.
-pub(super) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
+pub(crate) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
 /// How long after its start reads wait for that drop, which may in turn be waiting for their pages.
 const READ_DELAY_MAX: Duration = Duration::from_millis(20);
 /// How long after an acknowledgement, and at which intervals, reads wait for the change to end.
 const CHANGE_MAX: Duration = Duration::from_secs(1);
 const CHANGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
-/// The invalidations of one file whose acknowledgements wait for its pages.
-#[derive(Debug, Default)]
-pub(crate) struct DelayedAcks {
-    count: u32,
-    /// The file was current when they arrived, and stays so while they hold the change back.
-    keep_current: bool,
-    /// When the last one was delayed or sent.
-    updated_at: Option<Instant>,
-}
-
-impl DelayedAcks {
-    /// Records that the server may no longer be waiting for them.
-    pub(super) fn expire(&mut self) {
-        self.keep_current = false;
-    }
-}
-
 /// Implements [`ContentHooks::before_change`](crate::client::ContentHooks::before_change).
-pub(super) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'static, ()>> {
+pub(crate) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'static, ()>> {
     let file = services.files.find(ino)?;
     let is_current = is_current(services, &file);
     let mut state = file.lock();
@@ -104,7 +87,7 @@ pub(super) async fn before_load(
 }
 
 /// Whether the stores in pages that the kernel writes back now precede all changes that they lack.
-pub(super) fn is_timely(services: &Services, file: &File, pages: Range) -> bool {
+pub(crate) fn is_timely(services: &Services, file: &File, pages: Range) -> bool {
     is_current(services, file) && !file.outdated.overlaps(pages)
 }
 
