@@ -4,7 +4,7 @@
 //! reading and writing. Its pages are dropped before an invalidation is acknowledged, and are
 //! loaded again from the current version.
 //!
-//! Each wait is bounded, so a page can still be outdated. Its write-back is then not
+//! The wait for that drop is bounded, so a page can still be outdated. Its write-back is then not
 //! [timely](is_timely), and the merge refuses it instead of guessing its stores.
 
 use super::revalidate::Revalidator;
