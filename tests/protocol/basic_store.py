@@ -47,7 +47,13 @@ class BasicStore(pb.FileStoreServicer):  # type: ignore[misc]
     def join(self, heartbeat_s: float = HEARTBEAT_S) -> None:
         """Register, and send heartbeats until the store stops."""
         self.register()
-        threading.Thread(target=self.beat, args=[heartbeat_s], daemon=True).start()
+        self.beats = threading.Thread(target=self.beat, args=[heartbeat_s], daemon=True)
+        self.beats.start()
+
+    def stop_heartbeats(self) -> None:
+        """Stop the heartbeats of `join`, and wait until the last reply has been applied."""
+        self.stopped.set()
+        self.beats.join()
 
     def stop(self) -> None:
         """Stop serving and sending heartbeats."""
@@ -99,7 +105,7 @@ class BasicStore(pb.FileStoreServicer):  # type: ignore[misc]
     def report(self, copy: Any, is_new: bool = False) -> None:
         """Report one replica or tombstone."""
         request = pb.AddCopyReq(store=self.address, copy=copy, is_new=is_new)
-        ok(self.names.AddFileOrTombstone(request, timeout=TIMEOUT_S))
+        ok(self.names.AddFileOrTombstone(request, timeout=TIMEOUT_S, wait_for_ready=True))
 
     def live(self, name: str) -> tuple[Any, bytes] | None:
         """Return a replica, unless it is missing or deleted."""

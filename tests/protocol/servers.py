@@ -38,6 +38,7 @@ class Site:
         self.env = {**os.environ, "DFS_IDENTITIES": str(directory / "identities")}
         self.commands: dict[str, list[Any]] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.basic_stores: list[BasicStore] = []
         self.leader = free_address()
         self.names = names_at(self.leader)
 
@@ -54,6 +55,11 @@ class Site:
         """Kill a process."""
         self.processes[name].kill()
         self.processes[name].wait()
+        if name == "names":
+            # A channel can notice a closed connection only in its next call, which then fails.
+            self.names = names_at(self.leader)
+            for store in self.basic_stores:
+                store.names = names_at(self.leader)
 
     def log(self, name: str) -> str:
         """Return all that a process has printed."""
@@ -120,6 +126,7 @@ class Site:
     def basic_store(self) -> BasicStore:
         """Start a third-party store that has not registered."""
         store = BasicStore(self.leader)
+        self.basic_stores.append(store)
         self.cleanup.callback(store.stop)
         return store
 

@@ -73,11 +73,11 @@ def test_reported_path_appears_unless_something_newer_exists(site: Site, report:
 @pytest.mark.parametrize("report", [add, register])
 def test_version_below_minver_does_not_appear(site: Site, report: Report) -> None:
     store = member(site)
+    store.stop_heartbeats()
     site.kill("names")
     (site.directory / "names/minver").write_text("20\n")
     (site.directory / "names/maxver").write_text("10\n")
     site.start("names")
-    store.stopped.set()
     store.register()
     # This store does not apply `minver` itself.
     store.minver, store.obey = 0, lambda reply: None  # type: ignore[method-assign]
