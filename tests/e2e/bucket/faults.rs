@@ -26,6 +26,22 @@ fn mounts_wait_through_throttling() {
 }
 
 #[test]
+fn regression_maintenance_names_the_refusal_of_the_bucket() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").arg("--no-history").start();
+        site.sh(&server, "head -c 1M /dev/urandom >file; dfs put file /file");
+        until_copied(&server);
+        site.gateway.set(Mode::Refuse(403, "InvalidAccessKeyId"));
+        site.sh(&server, "dfs rm /file");
+        // Garbage is removed only after a delay.
+        for command in ["while :; do dfs gc || exit; sleep 0.2; done", "dfs fsck", "dfs scrub"] {
+            site.fails(&server, command, "InvalidAccessKeyId");
+        }
+    });
+}
+
+#[test]
 #[ignore = "scripts/test mistakes"]
 fn mounts_wait_through_refusals_and_lost_replies() {
     let refusals =

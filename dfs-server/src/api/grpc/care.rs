@@ -190,7 +190,7 @@ impl Services {
             Options { data, repair, repair_replicas: (repair || data) && may_write, rate };
         let mirror = self.collector.mirror();
         if let Some(mirror) = mirror {
-            Box::pin(mirror.objects.list(true)).await?;
+            Box::pin(mirror.objects.list(true)).await.map_err(bucket_failure)?;
         }
         let mut check = Check::begin(&self.server, self.storage().await, options).await?;
         loop {
@@ -220,7 +220,7 @@ impl Services {
                 );
             }
             if let Some(mirror) = mirror.filter(|_| end && data && may_write) {
-                findings.extend(Box::pin(scrub_metadata(mirror)).await?);
+                findings.extend(Box::pin(scrub_metadata(mirror)).await.map_err(bucket_failure)?);
             }
             if end && data {
                 Task::Scrub.record(&self.server, self.server.clock.wall().seconds).await;
@@ -239,7 +239,11 @@ impl Services {
             self.server.history.accept_history().await?;
         }
         let request = gc::Request { dry_run, purge_quarantine };
-        let report = Box::pin(self.collector.collect_now(request)).await?;
+        let mut report = Box::pin(self.collector.collect_now(request)).await;
+        if self.collector.mirror().is_some() {
+            report = report.map_err(bucket_failure);
+        }
+        let report = report?;
         let obstacle = self.collector.obstacle();
         Ok(CleanRep {
             fail: None,
@@ -270,6 +274,14 @@ impl Services {
         let what = format!("{wrong} reference counts are wrong");
         let repair = if repair { "they were recounted" } else { "" }.into();
         Ok((wrong > 0).then(|| Finding { what, repair, ..Finding::default() }))
+    }
+}
+
+/// Keeps a client from taking the bucket's refusal or outage for that of the server.
+fn bucket_failure(error: FsError) -> FsError {
+    match error.code {
+        Code::AccessDenied | Code::Unavailable => FsError::new(Code::Io, error.message),
+        _ => error,
     }
 }
 
