@@ -318,14 +318,43 @@ fn regression_journal_ends_only_when_its_database_is_saved() {
         |_, path| fs::remove_file(path),
     ];
     world::run(LIMIT, move |w| {
-        let (_server, a, b) = w.two_mounts();
-        for (round, end) in (1..).zip(ends) {
+        let (server, default, b) = w.two_mounts_with_short_sessions();
+        let strict = w.mount_builder(&server, "c").option("mode=strict,write_back=on").start();
+        for (mode, mut a) in [("default", default), ("strict", strict)] {
+            let names = [0, 1, 2].map(|index| format!("{mode}{index}"));
+            let mut open = Vec::new();
+            for (name, end) in names.iter().zip(ends) {
+                let path = a.at(format!("{name}-journal"));
+                let [database, journal] = [&a.at(name), &path].map(|it| File::create(it).unwrap());
+                journal.write_all_at(b"undo", 0).and(database.write_all_at(&[1; 512], 0)).unwrap();
+                database.sync_all().and(database.write_all_at(&[1; 512], 512)).unwrap();
+                end(&journal, &path).unwrap();
+                open.push([database, journal]);
+            }
+            // Otherwise a reader would recall the buffered writes of strict mode.
+            a.kill();
+            for name in names {
+                assert_eq!(fs::read(b.at(&name)).unwrap(), [1; 1024], "{name}");
+            }
+        }
+    });
+}
+
+#[test]
+fn regression_journal_is_saved_before_a_database_in_strict_mode() {
+    world::run(LIMIT, |w| {
+        let (server, default, b) = w.two_mounts_with_short_sessions();
+        let strict = w.mount_builder(&server, "c").option("mode=strict,write_back=on").start();
+        for (name, mut a) in [("one", default), ("two", strict)] {
+            let journal_name = format!("{name}-journal");
+            fs::write(b.at(name), [0; 512]).and(fs::write(b.at(&journal_name), "")).unwrap();
+            sys::set_xattr(&b.at(name), "user.dfs.mode", b"strict").unwrap();
             let [database, journal] =
-                ["db", "db-journal"].map(|it| File::create(a.at(it)).unwrap());
-            journal.write_all_at(b"undo", 0).and(database.write_all_at(&[round; 512], 0)).unwrap();
-            database.sync_all().and(database.write_all_at(&[round; 512], 512)).unwrap();
-            end(&journal, &a.at("db-journal")).unwrap();
-            assert_eq!(fs::read(b.at("db")).unwrap(), [round; 1024]);
+                [name, &journal_name].map(|it| sys::open(&a.at(it), O_RDWR).unwrap());
+            journal.write_all_at(b"undo", 0).and(database.write_all_at(&[1; 512], 0)).unwrap();
+            database.sync_all().unwrap();
+            a.kill();
+            assert_eq!(fs::read(b.at(&journal_name)).unwrap(), b"undo", "{name}");
         }
     });
 }

@@ -5,7 +5,7 @@ use dfs_client::recovered::RecoveryArea;
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::restarts::Keeper;
-use dfs_tests::{sys, wait, world};
+use dfs_tests::{budget, sys, wait, world};
 use nix::libc;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -120,6 +120,29 @@ fn regression_mapping_shows_a_remote_write_that_directly_precedes_a_server_resta
             server.kill_and_restart();
             assert_eq!(mapping.get(0, 1), byte);
         }
+    });
+}
+
+#[test]
+fn regression_mapping_shows_a_remote_write_that_directly_follows_a_server_restart() {
+    world::run(LIMIT, |w| {
+        let (server, default, b) = w.two_mounts();
+        let strict = w.mount_builder(&server, "strict").option("mode=strict").start();
+        std::fs::write(b.at("f"), "0").unwrap();
+        let files = [&default, &strict].map(|it| sys::open(&it.at("f"), libc::O_RDWR).unwrap());
+        let mappings =
+            files.each_ref().map(|file| Mapping::new(file, 1, Sharing::Shared, false).unwrap());
+        let shown = || mappings.each_ref().map(|mapping| mapping.get(0, 1));
+        assert_eq!(shown(), [b"0"; 2]);
+        b.daemon().stop();
+        server.kill_and_restart();
+        // The writer prolongs the grace period, in which the server grants no promise.
+        wait::until_true(LIMIT, "the reader revalidates at long intervals", || {
+            budget::calls(&server).get("getcontent").is_some_and(|count| *count >= 8)
+        });
+        b.daemon().resume();
+        write_at(&b.at("f"), 0, b"1");
+        assert_eq!(shown(), [b"1"; 2]);
     });
 }
 

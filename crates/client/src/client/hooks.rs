@@ -39,6 +39,10 @@ pub trait ContentHooks: Send + Sync {
     fn before_change(&self, _ino: Ino) -> Option<BoxFuture<'static, ()>> {
         None
     }
+    /// All promises have ended. Other clients may change any file once the results are complete.
+    fn drop_mappable_pages(&self) -> Vec<BoxFuture<'static, ()>> {
+        Vec::new()
+    }
     /// The data of `ino` is about to change from `old_ver`, except below `unchanged_below`. Returns
     /// the old version if it is still read here and must be pinned.
     fn data_changed(&self, ino: Ino, old_ver: u64, unchanged_below: Option<u64>) -> Option<u64>;

@@ -3,8 +3,9 @@
 
 use super::Content;
 use crate::content::commit::sqlite_journal;
-use crate::content::file::State;
+use crate::content::file::handle::WritePosition;
 use crate::content::file::pages::Pages;
+use crate::content::file::{File, State};
 use crate::content::remote::system;
 use crate::interrupt;
 use dfs_core::attr::{Attr, SetAttr};
@@ -22,7 +23,15 @@ impl Content {
         }
     }
 
-    /// Commits the work that depends on a file, before one of its names is removed.
+    /// Commits the work that must reach the server before a write in strict mode.
+    pub(crate) async fn save_before_strict(&self, file: &File, at: WritePosition) -> Result<()> {
+        if at == WritePosition::Offset(0) {
+            self.save_dependents(file.ino).await?;
+        }
+        sqlite_journal::before_strict_write(&self.committer, file).await
+    }
+
+    /// Commits the work that depends on a file, before its content or one of its names is removed.
     pub(crate) async fn save_dependents(&self, ino: Ino) -> Result<()> {
         sqlite_journal::before_end(&self.committer, ino).await
     }

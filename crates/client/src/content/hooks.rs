@@ -26,7 +26,13 @@ impl ContentHooks for Content {
     }
 
     fn before_change(&self, ino: Ino) -> Option<BoxFuture<'static, ()>> {
-        mappings::drop_pages(&self.services, ino)
+        mappings::before_change(&self.services, ino)
+    }
+
+    fn drop_mappable_pages(&self) -> Vec<BoxFuture<'static, ()>> {
+        let mut drops = mappings::drop_all_pages(&self.services);
+        drops.extend(self.tokens.drop_all_pages());
+        drops
     }
 
     fn data_changed(&self, ino: Ino, old_ver: u64, _unchanged_below: Option<u64>) -> Option<u64> {

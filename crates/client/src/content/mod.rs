@@ -114,8 +114,9 @@ impl Content {
             let orphans = OrphanReaper::new(&services);
             let sender = CommitSender::new(&services, &recovered);
             let uploader = Uploader::new(&services, &sender);
-            let committer = Committer::new(&services, &orphans, &sender, &uploader);
-            let rescuer = Rescuer::new(&services, &sender, &committer, Arc::clone(&recovered));
+            let tokens = Tokens::new(&services, Arc::clone(&recovered));
+            let committer = Committer::new(&services, &orphans, &sender, &uploader, &tokens);
+            let rescuer = Rescuer::new(&services, &sender, &committer, recovered);
             let space = CacheSpace::new(&services, &committer);
             let fetcher = Fetcher::new(&services, &space);
             let revalidator = Revalidator::new(&services, &fetcher);
@@ -126,7 +127,7 @@ impl Content {
             let opener =
                 Opener::new(&services, &sender, &committer, &revalidator, &prefetcher, &writer);
             Content {
-                tokens: Tokens::new(&services, recovered),
+                tokens,
                 services,
                 orphans,
                 sender,

@@ -6,7 +6,7 @@
 
 mod moved;
 
-use crate::client::Client;
+use crate::client::{BoxFuture, Client};
 use crate::kernel::StaleEntry;
 use crate::metadata::{Key, ReleasedPromises, Stale};
 use crate::pending::creates::PendingCreate;
@@ -20,7 +20,7 @@ use dfs_proto::v1::inval_item::What;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 impl Events for Client {
     fn inval(self: Arc<Self>, number: u64, push: v1::Inval) {
@@ -74,6 +74,7 @@ impl Events for Client {
             None => self.metadata.drop_all(self.clock.now()),
         };
         self.kernel.bump_epoch();
+        self.delay_ack(number, self.drop_mappable_pages());
         self.open_dirs.hold_all();
         // No promise covers the open files any more: the ack names them all (PROTOCOL 3.6).
         let open = self.hooks().map(|hooks| hooks.reclaim_state().open).unwrap_or_default();
@@ -165,6 +166,10 @@ impl Events for Client {
         }
     }
 
+    fn before_reclaim_ends(&self) -> Option<JoinHandle<()>> {
+        self.spawn_all(self.drop_mappable_pages())
+    }
+
     fn replaced(&self) {
         self.pending.creates.drop_reserved();
         self.metadata.forget_releases();
@@ -213,19 +218,29 @@ impl Client {
             What::DirNames(_) | What::DirAll(_) | What::Undelegate(_) => None,
         };
         let inodes = BTreeSet::from_iter(push.items.iter().filter_map(inode));
-        let mut waits = JoinSet::new();
-        for wait in inodes.into_iter().filter_map(|ino| hooks.before_change(ino)) {
-            waits.spawn_on(wait, &self.runtime);
-        }
-        if waits.is_empty() {
-            return;
-        }
+        let waits = inodes.into_iter().filter_map(|ino| hooks.before_change(ino));
+        self.delay_ack(number, waits.collect());
+    }
+
+    fn drop_mappable_pages(&self) -> Vec<BoxFuture<'static, ()>> {
+        self.hooks().map(|hooks| hooks.drop_mappable_pages()).unwrap_or_default()
+    }
+
+    fn delay_ack(&self, number: u64, waits: Vec<BoxFuture<'static, ()>>) {
+        let Some(task) = self.spawn_all(waits) else { return };
         let session = Arc::clone(&self.session);
         session.outbox.delay_ack(number);
         self.runtime.spawn(async move {
-            while waits.join_next().await.is_some() {}
+            let _ = task.await;
             session.outbox.resume_ack(number);
         });
+    }
+
+    /// Runs futures concurrently, if there are any. They finish even if the handle is dropped.
+    fn spawn_all(&self, futures: Vec<BoxFuture<'static, ()>>) -> Option<JoinHandle<()>> {
+        let is_needed = !futures.is_empty();
+        let all = async move { drop(JoinSet::from_iter(futures).join_all().await) };
+        is_needed.then(|| self.runtime.spawn(all))
     }
 
     /// Passes one change to the content layer and adds its response to the acknowledgement.

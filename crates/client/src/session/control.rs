@@ -340,6 +340,9 @@ impl<'a> Stream<'a> {
         report(self.session, lost);
         self.session.state().reclaimed_epoch = leader_epoch;
         self.session.save();
+        if let Some(task) = self.session.events().and_then(|events| events.before_reclaim_ends()) {
+            let _ = task.await;
+        }
         self.session.metrics.sent(Verb::ReclaimDone);
         let done = v1::ReclaimDoneReq { caller: Some(caller(self.session)), leader_epoch };
         let answer =

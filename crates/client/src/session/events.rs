@@ -4,6 +4,7 @@ use dfs_core::range::RangeSet;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use std::sync::Arc;
+use tokio::task::JoinHandle;
 
 /// Handlers for session events. Called without locks, mostly on the control thread; they must not
 /// block.
@@ -29,6 +30,8 @@ pub trait Events: Send + Sync {
     fn resumed(&self);
     /// The name server restarted, which voids all promises. Returns the state to reclaim.
     fn restarted(&self) -> v1::ReclaimReq;
+    /// Starts what must end before a reclaim does, because other clients can then change files.
+    fn before_reclaim_ends(&self) -> Option<JoinHandle<()>>;
     /// The session is a new one: nothing of the old one is held any more.
     fn replaced(&self);
     /// The server confirmed the release of these promises (inodes, directories).

@@ -174,9 +174,11 @@ impl Vfs {
         let anchor =
             OpenFlags { read, execute, direct: true, strict: true, ..OpenFlags::default() };
         let opened = self.content.open(creds, ino, anchor).await?;
-        let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let version = self.client.metadata.attr(ino).map_or(0, |attr| attr.content_ver);
         self.content.services.files.register_writer(opened.fh, flags, version);
+        // A SQLite journal must reach the server before the pages that it can roll back.
+        options.write_back &= self.content.services.files.journal(ino).is_none();
+        let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let handle = Handle::new(ino, creds.clone(), flags, options, file, self.client.table());
         self.strict.open.write().insert(opened.fh, Arc::new(handle));
         self.client.table().set_strict(opened.fh, flags);
@@ -292,7 +294,9 @@ impl Vfs {
                 return self.read_into(fh, off, &mut []).await;
             }
             handle.check_losses()?;
-            lost_locks::admit_at(&self.content.services, &*self.anchor(fh)?, at).await?;
+            let anchor = self.anchor(fh)?;
+            lost_locks::admit_at(&self.content.services, &anchor, at).await?;
+            self.content.save_before_strict(&anchor.file, at).await?;
             let is_written = match self.content.tokens.write(&handle.file, write).await {
                 Err(error) if error.code == Code::NotSupported => {
                     self.write_at_server(handle.ino, write).await?
@@ -358,6 +362,7 @@ impl Vfs {
     ) -> Result<Attr> {
         let anchor = self.anchor(fh)?;
         lost_locks::admit_write(&self.content.services, &anchor).await?;
+        self.content.save_dependents(ino).await?;
         let guard = Guard::new(move || anchor.check_write(WritePosition::Offset(size)));
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let attr = self.set_at_server(creds, ino, Some(fh), &set, Some(guard)).await?;

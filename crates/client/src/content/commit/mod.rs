@@ -30,6 +30,7 @@ use crate::content::file::{File, State};
 use crate::content::orphans::{OrphanReaper, is_unknown_inode};
 use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
+use crate::content::tokens::Tokens;
 use crate::pending::queue::is_cancellation;
 use dfs_core::attr::Attr;
 use dfs_core::extent::Extent;
@@ -51,6 +52,7 @@ component! {
         orphans: Arc<OrphanReaper>,
         sender: Arc<CommitSender>,
         uploader: Arc<Uploader>,
+        tokens: Arc<Tokens>,
     }
 }
 

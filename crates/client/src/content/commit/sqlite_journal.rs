@@ -51,6 +51,22 @@ pub(crate) async fn before_end(committer: &Arc<Committer>, journal: Ino) -> Resu
         if is_running(&database.lock()) && is_journal_of(services, &journal, &database) {
             Box::pin(committer.commit(&database)).await?;
         }
+        if committer.tokens.has_buffered(database.ino) && has_name_of(services, &journal, &database)
+        {
+            Box::pin(committer.tokens.flush_complete(database.ino)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Commits the journal of a file in strict mode, whose next write can reach the server at any time.
+/// Only a journal in the default mode can have unsaved data.
+pub(crate) async fn before_strict_write(committer: &Arc<Committer>, database: &File) -> Result<()> {
+    let services = &committer.services;
+    for journal in services.files.journals() {
+        if journal.view().working.has_work() && has_name_of(services, &journal, database) {
+            Box::pin(committer.commit(&journal)).await?;
+        }
     }
     Ok(())
 }
@@ -83,9 +99,11 @@ pub(super) async fn give_up_database(committer: &Arc<Committer>, journal: &File)
 }
 
 fn is_journal_of(services: &Services, journal: &File, database: &File) -> bool {
-    if !sqlite::is_database_size(database.view().working.size()) {
-        return false;
-    }
+    sqlite::is_database_size(database.view().working.size())
+        && has_name_of(services, journal, database)
+}
+
+fn has_name_of(services: &Services, journal: &File, database: &File) -> bool {
     let (journal, database) = (paths(services, journal), paths(services, database));
     let mut owners = journal.iter().filter_map(|path| sqlite::database_of_journal(path));
     // No journal waits for another, which rules out a cycle after renames.

@@ -47,6 +47,8 @@ pub(crate) struct DelayedAcks {
     pub(crate) count: u32,
     /// The file was current when they arrived, and stays so while the server waits for them.
     pub(crate) keep_current: bool,
+    /// One of them has named this file, so another client is known to change it.
+    pub(crate) is_shared: bool,
     /// When the last one was delayed or sent.
     pub(crate) updated_at: Option<Instant>,
 }

@@ -1,8 +1,8 @@
 //! Keeps programs from storing into pages that another client has changed (PROTOCOL 4.3).
 //!
 //! The kernel reports neither mappings nor stores, so this applies to every file that is open for
-//! reading and writing. Its pages are dropped before an invalidation is acknowledged, and are
-//! loaded again from the current version.
+//! reading and writing. Its pages are dropped before an invalidation is acknowledged or a reclaim
+//! ends, and are loaded again from the current version.
 //!
 //! The wait for that drop is bounded, so a page can still be outdated. Its write-back is then not
 //! [timely](is_timely), and the merge refuses it instead of guessing its stores.
@@ -16,6 +16,7 @@ use crate::content::services::Services;
 use crate::interrupt;
 use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -28,8 +29,20 @@ const CHANGE_MAX: Duration = Duration::from_secs(1);
 const CHANGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// Implements [`ContentHooks::before_change`](crate::client::ContentHooks::before_change).
-pub(crate) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'static, ()>> {
-    let file = services.files.find(ino)?;
+pub(crate) fn before_change(services: &Services, ino: Ino) -> Option<BoxFuture<'static, ()>> {
+    drop_pages(services, services.files.find(ino)?, true)
+}
+
+/// Drops the pages of every file that may be mapped, because changes are no longer announced.
+pub(crate) fn drop_all_pages(services: &Services) -> Vec<BoxFuture<'static, ()>> {
+    services.files.all().into_iter().filter_map(|file| drop_pages(services, file, false)).collect()
+}
+
+fn drop_pages(
+    services: &Services,
+    file: Arc<File>,
+    is_changing: bool,
+) -> Option<BoxFuture<'static, ()>> {
     let is_current = is_current(services, &file);
     let mut state = file.lock();
     if state.read_writers == 0 || state.machine.writable().is_some() {
@@ -37,6 +50,7 @@ pub(crate) fn drop_pages(services: &Services, ino: Ino) -> Option<BoxFuture<'sta
     }
     state.delayed_acks.count += 1;
     state.delayed_acks.keep_current = is_current;
+    state.delayed_acks.is_shared |= is_changing;
     state.delayed_acks.updated_at = Some(Instant::now());
     drop(state);
     file.changed.notify_waiters();
@@ -66,7 +80,7 @@ pub(super) async fn before_load(
     }
     let mut pause = Duration::ZERO;
     // In an outage the cached version is served, unless another client is known to change the file.
-    let is_shared = || file.lock().delayed_acks.updated_at.is_some();
+    let is_shared = || file.lock().delayed_acks.is_shared;
     while !is_current(services, file) && (is_shared() || !services.client.is_unreachable()) {
         if !pause.is_zero() {
             // The server grants no promise during a change, and none for a hot file.

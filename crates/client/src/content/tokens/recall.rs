@@ -2,6 +2,7 @@
 
 use super::file::{State, TokenFile};
 use super::{Tokens, repeatable};
+use crate::client::BoxFuture;
 use crate::content::read::mappings::DROP_PAGES_MAX;
 use crate::content::remote::system;
 use dfs_core::limits::RECALL_HARD;
@@ -61,6 +62,15 @@ impl Tokens {
                 });
             }
         }
+    }
+
+    /// One drop of all pages for each file of which the kernel may have some.
+    pub(crate) fn drop_all_pages(self: &Arc<Self>) -> Vec<BoxFuture<'static, ()>> {
+        let drop_all = |file| -> BoxFuture<'static, ()> {
+            let tokens = Arc::clone(self);
+            Box::pin(async move { tokens.drop_pages(&file, Range::ALL).await })
+        };
+        self.all().into_iter().filter(|file| file.state().has_pages).map(drop_all).collect()
     }
 
     /// Commits the unsaved data and stops using `wanted`. Returns the range to release.

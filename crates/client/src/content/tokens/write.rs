@@ -234,6 +234,19 @@ impl Tokens {
         }
     }
 
+    /// As [`flush_inode`](Tokens::flush_inode), but also fails if buffered writes were lost while
+    /// the file was open.
+    pub(crate) async fn flush_complete(self: &Arc<Self>, ino: Ino) -> Result<()> {
+        let Some(file) = self.find(ino) else { return Ok(()) };
+        self.flush(&file).await?;
+        if file.losses() > 0 { Err(lost(ino)) } else { Ok(()) }
+    }
+
+    /// Whether the inode is in use in strict mode, and one of its handles has had write-back.
+    pub(crate) fn has_buffered(&self, ino: Ino) -> bool {
+        self.find(ino).is_some_and(|file| file.state().buffers)
+    }
+
     /// Whether any file is open in strict mode, or has buffered or refused writes.
     pub(crate) fn has_files(&self) -> bool {
         !self.refused.is_empty() || !self.files.lock().is_empty()
