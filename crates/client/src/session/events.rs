@@ -31,7 +31,9 @@ pub trait Events: Send + Sync {
     /// The name server restarted, which voids all promises. Returns the state to reclaim.
     fn restarted(&self) -> v1::ReclaimReq;
     /// Starts what must end before a reclaim does, because other clients can then change files.
-    fn before_reclaim_ends(&self) -> Option<JoinHandle<()>>;
+    fn before_reclaim_ends(&self) -> Option<JoinHandle<()>> {
+        None
+    }
     /// The session is a new one: nothing of the old one is held any more.
     fn replaced(&self);
     /// The server confirmed the release of these promises (inodes, directories).

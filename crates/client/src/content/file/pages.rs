@@ -4,8 +4,11 @@ use dfs_core::Ino;
 use dfs_core::planted::{Fault, planted};
 use lru::LruCache;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 use tokio::time::Instant;
 
+/// The longest wait for the kernel to drop pages.
+pub(crate) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of inodes whose page cache state is remembered.
 const REMEMBERED_MAX: usize = 65_536;
 

@@ -11,6 +11,7 @@ use super::revalidate::Revalidator;
 use crate::backoff::Backoff;
 use crate::client::BoxFuture;
 use crate::content::file::File;
+use crate::content::file::pages::DROP_PAGES_MAX;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::interrupt;
@@ -20,9 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The longest wait for the kernel to drop pages.
-pub(crate) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
-/// How long after its start reads wait for that drop, which may in turn be waiting for their pages.
+/// How long after its start reads wait for a drop, which may in turn be waiting for their pages.
 const READ_DELAY_MAX: Duration = Duration::from_millis(20);
 /// How long after an acknowledgement, and at which intervals, reads wait for the change to end.
 const CHANGE_MAX: Duration = Duration::from_secs(1);

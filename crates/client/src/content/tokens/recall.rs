@@ -3,7 +3,7 @@
 use super::file::{State, TokenFile};
 use super::{Tokens, repeatable};
 use crate::client::BoxFuture;
-use crate::content::read::mappings::DROP_PAGES_MAX;
+use crate::content::file::pages::DROP_PAGES_MAX;
 use crate::content::remote::system;
 use dfs_core::limits::RECALL_HARD;
 use dfs_core::planted::{Fault, planted};
