@@ -19,6 +19,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A client repeats a read after 10 s, so a server's attempts end before that.
 const RETRY_TIME: Duration = Duration::from_secs(6);
+/// How long a failed upload outweighs other requests. A waiting writer repeats it sooner.
+const FAILED_PUT_TIME: Duration = Duration::from_secs(20);
 /// S3's limit for one bulk deletion.
 const DELETIONS_MAX: usize = 1000;
 
@@ -55,8 +57,21 @@ pub struct Traffic {
     pub bytes_read: u64,
     /// Bytes of values that were written.
     pub bytes_written: u64,
-    /// The error of the last operation, unless it succeeded.
+    /// The error of the last failed operation, until another one succeeds. A bucket may refuse only
+    /// uploads, so a recent failure of one needs the success of one.
     pub failure: Option<FsError>,
+    failed_put_at: Option<Instant>,
+}
+
+impl Traffic {
+    fn record(&mut self, operation: &str, failure: Option<&FsError>) {
+        if operation == "put" {
+            self.failed_put_at = failure.map(|_| Instant::now());
+        }
+        if failure.is_some() || self.failed_put_at.is_none_or(|at| at.elapsed() > FAILED_PUT_TIME) {
+            self.failure = failure.cloned();
+        }
+    }
 }
 
 /// The keys below one prefix of a bucket. Clones share the connections and the counters.
@@ -178,7 +193,7 @@ impl Bucket {
         let result = result.map_err(|FsError { code, message }| {
             FsError::new(code, format!("{}: cannot {operation} {key}: {message}", self.location))
         });
-        self.traffic.lock().failure = failure_of(&result).cloned();
+        self.traffic.lock().record(operation, failure_of(&result));
         result
     }
 

@@ -88,6 +88,27 @@ async fn requests_are_repeated_and_the_timeout_grows_on_a_slow_link() {
     assert_eq!((bucket.traffic().failed, bucket.traffic().failure), (4, None));
 }
 
+#[tokio::test(start_paused = true)]
+async fn regression_read_does_not_hide_a_recent_failure_of_uploads() {
+    let fate = Arc::new(parking_lot::Mutex::new(ANSWERED));
+    let shared = Arc::clone(&fate);
+    let bucket = bucket(&Memory::new(move || *shared.lock()));
+    for is_repeated in [true, false] {
+        *fate.lock() = Fate::Refused;
+        let error = bucket.put("k", Bytes::new()).await.unwrap_err();
+        *fate.lock() = ANSWERED;
+        bucket.list("", None).await.unwrap();
+        assert_eq!(bucket.traffic().failure, Some(error));
+        if is_repeated {
+            bucket.put("k", Bytes::new()).await.unwrap();
+        } else {
+            tokio::time::sleep(Duration::from_secs(21)).await;
+            bucket.list("", None).await.unwrap();
+        }
+        assert_eq!(bucket.traffic().failure, None);
+    }
+}
+
 #[tokio::test]
 async fn generation_shares_unchanged_packs_and_outlives_the_previous_one() -> Result<()> {
     let (memory, dir) = (Memory::new(|| ANSWERED), tempfile::tempdir().unwrap());
