@@ -102,6 +102,7 @@ async fn regression_read_does_not_hide_a_recent_failure_of_uploads() {
         if is_repeated {
             bucket.put("k", Bytes::new()).await.unwrap();
         } else {
+            // The clock is paused, and no upload follows in this time.
             tokio::time::sleep(Duration::from_secs(21)).await;
             bucket.list("", None).await.unwrap();
         }
