@@ -34,6 +34,7 @@ pub mod identity;
 pub mod inode_state;
 pub mod limits;
 pub mod lock;
+pub mod memory;
 pub mod mountinfo;
 pub mod name;
 pub mod negotiate;

@@ -89,10 +89,13 @@ pub const RECLAIMED_OBJECTS: usize = 1_000_000;
 pub const PATH_COMPONENTS: usize = 2048;
 /// Soft mounts: how long requests wait for a lost server (`jeopardy`).
 pub const JEOPARDY: Duration = Duration::from_secs(45);
-/// Promises of one session.
+/// Promises of one session on a server that announces no budget (`Attached.promises_max`).
 pub const PROMISES_PER_SESSION: usize = 262_144;
-/// Promises of all sessions.
+/// Promises of all sessions on such a server.
 pub const PROMISES_TOTAL: usize = 8_000_000;
+/// The budget for the promises of all sessions is one per this many bytes of the server's memory.
+/// A promise takes less than a tenth of that.
+pub const MEMORY_PER_PROMISE: u64 = 1024;
 /// Unacknowledged push items of one session before they collapse to "drop all".
 pub const PUSH_QUEUE: usize = 65_536;
 /// Operations of one session whose answers are kept.

@@ -6,7 +6,7 @@ use crate::harness::program::{Program, at, root};
 use crate::harness::{Client, Control, Running, hello, run, run_within};
 use crate::http_limits::{CappedServer, LIMIT};
 use dfs_core::limits::{
-    DESCRIPTION_MAX, GRANTS_PER_SESSION, LOCKS_PER_SESSION, MESSAGE_MAX, PROMISES_PER_SESSION,
+    DESCRIPTION_MAX, GRANTS_PER_SESSION, LOCKS_PER_SESSION, MEMORY_PER_PROMISE, MESSAGE_MAX,
     TXN_PARTS, UPLOADS_PER_SESSION,
 };
 use dfs_core::page::{Page, PageRequest};
@@ -125,7 +125,8 @@ fn largest_transaction_succeeds_and_leases_reach_their_limit() {
         assert_eq!(refusals(&mut client, &mut control, leases, send).await, [Code::NoLocks]);
         let listed = program.admin.sessions(SessionsReq::default()).await;
         let sessions = listed.unwrap().into_inner().sessions;
-        assert!(sessions.iter().all(|session| session.promises <= PROMISES_PER_SESSION as u64));
+        let memory = dfs_core::memory::available(|path| std::fs::read_to_string(path).ok());
+        assert!(sessions.iter().all(|session| session.promises <= memory / MEMORY_PER_PROMISE));
     });
 }
 

@@ -45,6 +45,14 @@ pub struct Config {
     pub pushes_above: u64,
 }
 
+impl Config {
+    /// The defaults for a server with `bytes` of memory. One session may use the whole budget.
+    pub fn for_memory(bytes: u64) -> Config {
+        let budget = usize::try_from(bytes / limits::MEMORY_PER_PROMISE).unwrap_or(usize::MAX);
+        Config { promises_per_session: budget, promises_total: budget, ..Config::default() }
+    }
+}
+
 impl Default for Config {
     fn default() -> Config {
         Config {

@@ -152,8 +152,8 @@ impl Holds {
         self.open.by_session.get(&session).into_iter().flatten().copied()
     }
 
-    /// H7: adds weak holds on inodes that a lapsed session may have open: on all of them beyond a
-    /// total of `promises_per_session`. Returns whether the session has any.
+    /// H7: adds weak holds on inodes that a lapsed session may have open: on all of them beyond the
+    /// limits of promises. Returns whether the session has any.
     pub fn weaken(
         &mut self,
         session: SessionId,
@@ -165,11 +165,12 @@ impl Holds {
         if inos.is_empty() && !is_incomplete && !self.weak.contains_key(&session) {
             return false;
         }
+        let left = config.promises_total.saturating_sub(self.counts().1);
         let weak = self.weak.entry(session).or_default();
         weak.until = until;
-        let room = config.promises_per_session.saturating_sub(weak.inos.len());
+        let room = config.promises_per_session.saturating_sub(weak.inos.len()).min(left);
         weak.holds_all |= is_incomplete || inos.len() > room;
-        weak.inos.extend(inos.into_iter().take(room));
+        weak.inos.append(&mut inos.into_iter().take(room).collect());
         true
     }
 

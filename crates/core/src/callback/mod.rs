@@ -224,17 +224,8 @@ impl CallbackManager {
         {
             return false; // H2: a promise would not keep it alive, as an open handle relies on
         }
-        if !self.promises.has(session, key) {
-            if self.promises.count(session) >= self.config.promises_per_session {
-                self.schedule_trim(now, session); // H12
-                return false;
-            }
-            if self.promises.total() >= self.config.promises_total {
-                if let Some(largest) = self.promises.largest() {
-                    self.schedule_trim(now, largest); // H12
-                }
-                return false;
-            }
+        if !self.promises.has(session, key) && !self.has_room_for_promise(now, session) {
+            return false;
         }
         self.promises.issue(session, key); // H1
         true
@@ -248,6 +239,11 @@ impl CallbackManager {
         // H11
         let waited = now.since(oldest.sent.max(open));
         (waited > self.config.inval_deadline).then_some(*number)
+    }
+
+    /// The most promises that one session can have.
+    pub fn promises_max(&self) -> usize {
+        self.config.promises_per_session.min(self.config.promises_total)
     }
 
     /// Promises of a session.

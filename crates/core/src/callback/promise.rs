@@ -1,6 +1,6 @@
 //! The promise table: the sessions to notify before each key changes (H1, H5, H8).
 //!
-//! Two ordered indexes, by key and by session, take about 50 bytes per promise. A promise that a
+//! Two ordered indexes, by key and by session, take about 60 bytes per promise. A promise that a
 //! push consumes stays until the ack. Until then the client may serve from its cache, so further
 //! mutations must wait for it too.
 
@@ -137,8 +137,12 @@ impl Promises {
         let Some(held) = self.by_session.get(&session) else { return Vec::new() };
         let unused = held.keys.iter().filter(|(key, _)| !held.consumed.contains_key(key));
         let mut by_age: Vec<(u64, PackedKey)> = unused.map(|(key, at)| (*at, *key)).collect();
-        by_age.sort_unstable_by_key(|(at, _)| *at);
-        by_age.into_iter().take(count).map(|(_, key)| key.into()).collect()
+        if count < by_age.len() {
+            by_age.select_nth_unstable(count);
+            by_age.truncate(count);
+        }
+        by_age.sort_unstable();
+        by_age.into_iter().map(|(_, key)| key.into()).collect()
     }
 
     /// Promises of one session.

@@ -134,6 +134,8 @@ impl CallbackManager {
         session: SessionId,
         out: &mut Vec<Effect>,
     ) {
+        // They would become weak holds only to be removed below.
+        self.drop_promises(session);
         self.void(now, session, out);
         if let Some(queue) = self.queues.remove(&session) {
             // Its client may have another session soon.

@@ -2,9 +2,16 @@
 
 use super::queue::{PendingTrim, UnackedPush};
 use super::{CallbackManager, Effect, Item, Key, Push};
-use crate::limits::TRIM_ONE_IN;
+use crate::limits::{PUSH_QUEUE, TRIM_ONE_IN};
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, SessionId};
+
+/// Trimming starts when this part of the budget is left, so that reads still get promises.
+const RESERVE_PART: usize = 16;
+/// Promises between two searches for the largest session while the reserve lasts.
+const SEARCH_EVERY: usize = 64;
+/// Promises in one `Trim`. Its enforcement must fit into the push queue.
+const TRIM_MAX: usize = PUSH_QUEUE / 2;
 
 /// A scheduled check. Timers are never cancelled; each one rechecks the state when it fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,8 +45,24 @@ impl CallbackManager {
         }
     }
 
+    /// H12: whether a session may get a further promise. Near the budget, the largest is trimmed.
+    pub(super) fn has_room_for_promise(&mut self, now: BootTime, session: SessionId) -> bool {
+        if self.promises.count(session) >= self.config.promises_per_session {
+            self.schedule_trim(now, session);
+            return false;
+        }
+        let left = self.config.promises_total.saturating_sub(self.promises.total());
+        if left <= self.config.promises_total / RESERVE_PART
+            && left.is_multiple_of(SEARCH_EVERY)
+            && let Some(largest) = self.promises.largest()
+        {
+            self.schedule_trim(now, largest);
+        }
+        left > 0
+    }
+
     /// Schedules a `Trim` for the next step, because the session has too many promises.
-    pub(super) fn schedule_trim(&mut self, now: BootTime, session: SessionId) {
+    fn schedule_trim(&mut self, now: BootTime, session: SessionId) {
         let Some(queue) = self.queues.get_mut(&session) else { return };
         if queue.trim.is_none() && queue.drop_all.is_none() && !queue.trim_wanted {
             queue.trim_wanted = true;
@@ -49,7 +72,7 @@ impl CallbackManager {
 
     /// H12: sends the `Trim`.
     fn trim(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
-        let count = (self.promises.count(session) / TRIM_ONE_IN).max(1);
+        let count = (self.promises.count(session) / TRIM_ONE_IN).clamp(1, TRIM_MAX);
         let Some(queue) = self.queues.get_mut(&session).filter(|queue| queue.trim_wanted) else {
             return; // voided or collapsed meanwhile
         };
@@ -100,6 +123,8 @@ impl CallbackManager {
             .collect();
         if !items.is_empty() {
             self.enqueue(now, session, items, seq.next(), None, out);
+            // Clients cache only replies that are newer than the push, and no commit follows it.
+            seq.next();
         }
     }
 }

@@ -142,6 +142,7 @@ impl Sessions {
             prefetches: true,
             packs_commits: true,
             takeovers: true,
+            promises_max: machines.hub.promises_max() as u64,
             defers_squashed: true,
             batched_releases: true,
             calls_in_turn: true,

@@ -88,6 +88,7 @@ impl Machines {
     pub fn new(seq: Arc<Mutex<Sequencer>>, leader_epoch: u16) -> Machines {
         let pushes_above = Seq::start_of(leader_epoch).0;
         let authors = Authors::new(seq.lock().expect("no panic under this lock").last());
+        let memory = dfs_core::memory::available(|path| std::fs::read_to_string(path).ok());
         Machines {
             sessions: SessionTable::new(session::Config {
                 term: timers().session_term(),
@@ -99,7 +100,7 @@ impl Machines {
             authors,
             hub: CallbackManager::new(callback::Config {
                 pushes_above,
-                ..callback::Config::default()
+                ..callback::Config::for_memory(memory)
             }),
             locks: LockTable::new(lock::Config::default()),
             uploads: Uploads::default(),
