@@ -3,6 +3,7 @@
 mod corruption;
 mod full;
 mod many;
+mod metadata;
 
 use dfs_tests::mount::Mount;
 use dfs_tests::{shell, sizes, sys, tree, world};

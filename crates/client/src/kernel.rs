@@ -40,6 +40,16 @@ pub trait KernelCache: Send + Sync {
         listings: Vec<Ino>,
         done: Box<dyn FnOnce() + Send>,
     );
+    /// Like `forget_entries`, for names that have not changed, so that it may take longer. A later
+    /// call of either method with a name or a listing also waits for these.
+    fn evict_entries(
+        &self,
+        entries: Vec<StaleEntry>,
+        listings: Vec<Ino>,
+        done: Box<dyn FnOnce() + Send>,
+    ) {
+        self.forget_entries(entries, listings, done);
+    }
     /// Invalidates the pages that overlap `range` in the background, then calls `done`. Waits for
     /// requests that hold such pages: reads, and writes through the page cache.
     fn forget_pages(&self, ino: Ino, range: Range, done: Box<dyn FnOnce() + Send>);

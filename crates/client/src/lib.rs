@@ -30,6 +30,7 @@ pub mod recovered;
 pub mod rpc;
 pub mod session;
 pub mod transport;
+mod turnover;
 pub mod types;
 pub mod vfs;
 mod wait;

@@ -133,6 +133,9 @@ fn subscribe(shutdown: &Shutdown) -> Result<Arc<Events>> {
 fn apply_options(args: &MountArgs, vfs: &Vfs) {
     let options = &args.options;
     vfs.set_write_back(options.write_back);
+    if let Some(bytes) = crate::options::metadata_cache_bytes(&args.option_text) {
+        vfs.client().metadata.set_size_limit(bytes);
+    }
     if options.flags.sync || options.flags.dirsync {
         vfs.set_dirsync();
     }

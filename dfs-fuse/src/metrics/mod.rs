@@ -48,6 +48,8 @@ fn text(vfs: &Vfs) -> String {
         ("connected", "1 if the server is reachable", state.silent_ms.is_none().into()),
         ("cache_used_bytes", "Size of the data cache", state.used_bytes),
         ("cache_limit_bytes", "Size limit of the data cache", state.limit_bytes),
+        ("metadata_cache_used_bytes", "Size of the metadata cache", state.metadata_used_bytes),
+        ("metadata_cache_limit_bytes", "Limit of the metadata cache", state.metadata_limit_bytes),
         ("unsaved_bytes", "Written data that the server does not have", unsaved_bytes),
         ("unsaved_files", "Files with unsaved changes", state.unsaved.len() as u64),
         ("unsaved_age_seconds", "Age of the oldest unsaved change; 0: none", oldest_ms / 1000),

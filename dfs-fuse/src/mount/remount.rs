@@ -7,7 +7,7 @@
 use crate::cache::registry;
 use crate::command::cli::MountArgs;
 use crate::exit::{Failure, Result};
-use crate::options::{KernelFlags, Options};
+use crate::options::{KernelFlags, Options, metadata_cache_bytes};
 use crate::process::mountinfo;
 use dfs_proto::mount::{SOCKETS, from_bytes, listening, to_bytes};
 use dfs_proto::v1::mount_req::Ask;
@@ -84,7 +84,8 @@ fn changed(made: &str, list: &str) -> Option<&'static str> {
     now.add(made, true).ok()?;
     let mut wanted = now.clone();
     wanted.add(list, true).ok()?;
-    wanted.differs_from(&now)
+    let size = metadata_cache_bytes(list).filter(|size| Some(*size) != metadata_cache_bytes(made));
+    wanted.differs_from(&now).or(size.map(|_| "metadata_cache_size"))
 }
 
 /// Makes a mount read-only, all else as by default.
@@ -126,13 +127,15 @@ mod tests {
 
     #[test]
     fn remount_detects_options_that_cannot_change() {
-        let made = "soft=30,log=warn,cache=/c";
+        let made = "soft=30,log=warn,cache=/c,metadata_cache_size=8m,metadata_cache_size=1g";
         for (list, name) in [
             ("remount,ro", None),
             ("remount,rw,soft=30s,cache=/c,noatime", None),
             ("remount,soft=3", Some("hard or soft")),
             ("remount,hard", Some("hard or soft")),
             ("remount,cache_size=1g", Some("cache_size")),
+            ("remount,metadata_cache_size=1024m", None),
+            ("remount,metadata_cache_size=8m", Some("metadata_cache_size")),
             ("remount,passthrough=off", Some("passthrough")),
             ("remount,log=debug", Some("log")),
             ("remount,metrics_listen=localhost:9441", Some("metrics_listen")),

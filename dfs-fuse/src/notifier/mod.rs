@@ -49,6 +49,8 @@ deprecated_names!(notifier);
 
 /// Entry notifications that take longer than this are considered blocked (rule 5).
 pub const BLOCKED: Duration = Duration::from_millis(5);
+/// The same for evicted entries. No change waits for them, and an epoch would cost all others.
+const EVICTION_BLOCKED: Duration = Duration::from_secs(1);
 
 /// How long to wait for a recently sent inode to appear in the kernel before raising the epoch.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(20);
@@ -128,16 +130,13 @@ impl KernelCache for Notifier {
         listings: Vec<Ino>,
         done: Box<dyn FnOnce() + Send>,
     ) {
-        if self.shared.sink.get().is_none() {
-            return done();
-        }
         let for_ever = planted(Fault::AckWaitsForLocks);
         let blocked = if for_ever { Duration::from_secs(3600) } else { BLOCKED };
-        let finished =
-            self.shared.queue.lock().add_batch(entries, listings, done, Instant::now() + blocked);
-        self.shared.slow.notify_one();
-        self.shared.quick.notify_one();
-        call(finished);
+        self.shared.add_batch(entries, listings, done, blocked);
+    }
+
+    fn evict_entries(&self, entries: Vec<StaleEntry>, listings: Vec<Ino>, done: Done) {
+        self.shared.add_batch(entries, listings, done, EVICTION_BLOCKED);
     }
 
     fn forget_pages(&self, ino: Ino, range: Range, done: Box<dyn FnOnce() + Send>) {
@@ -203,6 +202,17 @@ impl Drop for Notifier {
 }
 
 impl Shared {
+    /// Queues a batch, which the epoch replaces after `limit`.
+    fn add_batch(&self, entries: Vec<StaleEntry>, listings: Vec<Ino>, done: Done, limit: Duration) {
+        if self.sink.get().is_none() {
+            return done();
+        }
+        let finished = self.queue.lock().add_batch(entries, listings, done, Instant::now() + limit);
+        self.slow.notify_one();
+        self.quick.notify_one();
+        call(finished);
+    }
+
     /// The thread that drops the queued page ranges of one inode.
     async fn drop_pages(&self, ino: Ino) {
         let Some(sink) = self.sink.get() else { return };

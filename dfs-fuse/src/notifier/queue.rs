@@ -1,8 +1,8 @@
 //! The notifier's queue, as a pure state machine without clock, threads or kernel calls.
 //!
-//! Bounds: attributes are a set of at most [`INODES`] inodes; batches hold at most [`ENTRIES`]
-//! entries together, and as many listings. Beyond that attributes are sent by the caller, entries
-//! and listings are covered by an epoch raised at once.
+//! Bounds: attributes are a set of at most [`INODES`] inodes; a batch of any size is accepted while
+//! fewer than [`ENTRIES`] entries and listings wait. Beyond that attributes are sent by the caller,
+//! entries and listings are covered by an epoch raised at once.
 
 use dfs_client::kernel::StaleEntry;
 use dfs_core::Ino;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// Maximum number of queued attribute invalidations.
 const INODES: usize = PUSH_QUEUE;
-/// Maximum number of queued entries, and of queued listings.
+/// The number of queued entries, or of queued listings, at which the queue is full.
 const ENTRIES: usize = PUSH_QUEUE;
 
 /// How long a directory counts as busy after a late invalidation on a kernel without epochs.
@@ -108,11 +108,11 @@ impl Queue {
             soft: None,
             done: Some(done),
         };
-        let is_full = self.entries + batch.entries.len() > ENTRIES
-            || self.listings + batch.dirs.len() > ENTRIES;
-        if is_full {
-            // Without epochs, the dropped entries expire through the kernel's timeouts.
-            tracing::warn!(epoch = !self.no_epoch, "too many entry notifications are queued");
+        if self.entries >= ENTRIES || self.listings >= ENTRIES {
+            if self.no_epoch {
+                // The dropped entries expire through the kernel's timeouts.
+                tracing::warn!("too many entry notifications are queued");
+            }
             batch.clear();
             batch.needs_epoch = !self.no_epoch;
         }

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Minimum cache size: room for the working set of one program.
 pub const CACHE_MIN: u64 = 64 << 20;
+/// Minimum size of the metadata cache: room for several pages of a listing.
+const METADATA_CACHE_MIN: u64 = 4 << 20;
 
 /// The mount options. `None` means that the default is chosen at mount time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,6 +146,13 @@ impl Options {
         ];
         same.into_iter().find(|(_, same)| !same).map(|(name, _)| name)
     }
+}
+
+/// `metadata_cache_size=SIZE` of an accepted option list, in bytes. A field in [`Options`] would
+/// break the programs that build it as a literal.
+pub(crate) fn metadata_cache_bytes(list: &str) -> Option<u64> {
+    let size = list.rsplit(',').find_map(|word| word.trim().strip_prefix("metadata_cache_size="));
+    dfs_core::size::parse(size?)
 }
 
 #[cfg(test)]

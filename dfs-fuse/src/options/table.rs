@@ -1,7 +1,7 @@
 //! Every mount option with its effect and its description. The parser, its suggestions, `--help`
 //! and the table in `docs/reference/mount-options.md` are derived from [`SECTIONS`].
 
-use super::{CACHE_MIN, Options, value};
+use super::{CACHE_MIN, METADATA_CACHE_MIN, Options, value};
 use dfs_client::config::{RdwrLease, Reads, RetryPolicy};
 use dfs_core::limits::{JEOPARDY, LEASE_WAIT_MAX};
 use dfs_logs::Format;
@@ -46,6 +46,9 @@ sections! { |o, text|
         "cache=DIR" => o.cache = Some(value::path(text)?);
         /// Cache limit, at least 64m. Default: a tenth of the disk, at most half of its free space
         "cache_size=SIZE" => o.cache_bytes = Some(value::size(text, CACHE_MIN)?);
+        /// Memory for [cached names and attributes](../guide/mount.md#large-trees), at least 4m.
+        /// Default: a tenth of the machine's or the cgroup's memory
+        "metadata_cache_size=SIZE" => value::size(text, METADATA_CACHE_MIN)?;
         /// The kernel reads large cached files directly: with `ro` all of them, otherwise those of
         /// snapshots and old trees. Only for mounts by root. Default: snapshots and old trees
         "passthrough=on" => o.passthrough = true, "passthrough=off" => o.passthrough = false;

@@ -2,6 +2,7 @@
 //! stored in the cache directory.
 
 use super::{Cache, Files, WorkingFile, disk, io_error};
+use crate::clock::{Clock, SystemClock};
 use dfs_core::cache::pins::{Pins, TooLarge};
 use dfs_core::cache::{self, Entry, Parts, Plan, bytes_to_free};
 use dfs_core::{Code, FsError, Ino, Result};
@@ -92,6 +93,11 @@ impl Cache {
         Ok(RoomOutcome { ok: plan.freed >= bytes, flush: plan.flush })
     }
 
+    /// Whether a large part of the size limit was recently evicted to make room.
+    pub(crate) fn is_too_small(&self) -> bool {
+        self.files.lock().turnover.is_high(SystemClock.now(), self.limit)
+    }
+
     fn evict(&self, target: u64) -> Result<Plan> {
         let mut files = self.files.lock();
         let mut first = self.plan_around_read_ahead(&files, target);
@@ -99,6 +105,7 @@ impl Cache {
         let left = target.saturating_sub(first.freed);
         let plan = cache::plan(files.coldest_first(), |ino| self.parts(&files, ino), left);
         self.execute_plan(&mut files, &plan)?;
+        files.turnover.record(SystemClock.now(), first.freed + plan.freed);
         first.drop.extend(plan.drop);
         first.punch.extend(plan.punch);
         Ok(Plan { flush: plan.flush, freed: first.freed + plan.freed, ..first })

@@ -42,6 +42,7 @@ pub(crate) use read_ahead::Reservation;
 pub(crate) use unusable::Unusable;
 pub(crate) use working::PreservedWork;
 
+use crate::turnover::Turnover;
 use dfs_core::cache::pins::Pins;
 use dfs_core::{Ino, Result};
 use directory::CacheDir;
@@ -96,6 +97,7 @@ struct Files {
     unusable: Vec<Unusable>,
     /// The last `used` value assigned.
     clock: u64,
+    turnover: Turnover,
 }
 
 /// The attributes of a file that are known without opening it.
@@ -187,6 +189,7 @@ impl Cache {
             found: Vec::new(),
             unusable: Vec::new(),
             clock,
+            turnover: Turnover::default(),
         };
         let cache = Cache {
             shared: Arc::new(Shared::new(directory, index, slots, used)),

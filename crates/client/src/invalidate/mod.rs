@@ -20,6 +20,7 @@ use dfs_proto::v1::inval_item::What;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 
 impl Events for Client {
@@ -167,7 +168,12 @@ impl Events for Client {
     }
 
     fn before_reclaim_ends(&self) -> Option<JoinHandle<()>> {
-        self.spawn_all(self.drop_mappable_pages())
+        // The kernel may still be dropping the attributes of a large cache.
+        let (done, dropped) = oneshot::channel();
+        self.kernel.forget_entries(Vec::new(), Vec::new(), Box::new(move || _ = done.send(())));
+        let mut waits = self.drop_mappable_pages();
+        waits.push(Box::pin(async { _ = dropped.await }));
+        self.spawn_all(waits)
     }
 
     fn replaced(&self) {
@@ -196,6 +202,7 @@ impl Events for Client {
 
     fn attached(&self) {
         self.succession.attached();
+        self.metadata.set_promises_max(self.session.promises_max());
         // The server notifies only connected clients.
         self.quotas_changed();
     }
@@ -205,6 +212,10 @@ impl Events for Client {
         if !released.is_empty() {
             self.release_promises(released, None);
         }
+    }
+
+    fn early_beat(&self) -> Arc<Notify> {
+        Arc::clone(&self.metadata.eviction_needed)
     }
 }
 
@@ -343,7 +354,7 @@ impl Client {
         if nothing {
             return done();
         }
-        self.kernel.forget_entries(stale.entries, stale.listings, Box::new(done));
+        self.kernel.evict_entries(stale.entries, stale.listings, Box::new(done));
     }
 
     /// Invalidates in the kernel what a local change with an unknown outcome touched.

@@ -1,13 +1,19 @@
 //! The metadata cache's state, including what the kernel may have cached. No clock and no locks.
 
+use super::capacity::{Capacity, Size};
 use super::demand::Demand;
-use super::entries::{Dir, Entry, Node, Reported};
-use super::listing::{Edit, LISTING_MAX, Listing};
-use super::long_listing::{self, Headroom};
+use super::entries::{Dir, Node, Reported};
+use super::listing::{Edit, Listing};
+use super::locations::Locations;
+use super::long_listing;
 use super::recent::RecentChanges;
+use super::releases::Releases;
+use super::table::{HeapSize, Table};
 use super::unconfirmed::UnconfirmedChanges;
+use super::upkeep::Upkeep;
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
+use dfs_core::callback::Key as Promise;
 use dfs_core::history::SNAPSHOTS_DIR;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino, Seq};
@@ -20,46 +26,55 @@ const SEARCHED_MAX: usize = 4096;
 
 /// Attributes and names cached under callback promises, in LRU order.
 pub(super) struct Cache {
-    pub(super) nodes: LruCache<Ino, Node>,
-    pub(super) dirs: LruCache<Ino, Dir>,
-    /// `nodes` and `dirs` as they were when all promises were last dropped.
-    pub(super) before: Option<(LruCache<Ino, Node>, LruCache<Ino, Dir>)>,
+    pub(super) nodes: Table<Node>,
+    pub(super) dirs: Table<Dir>,
+    /// The most recently used `nodes` and `dirs` when all promises were last dropped.
+    pub(super) before: Option<(Table<Node>, Table<Dir>)>,
     /// The names that the kernel knows in directories whose promise was broken.
     pub(super) evicted: LruCache<(Ino, Name), Reported>,
     pub(super) demand: Demand,
-    /// Sum of the weights of `dirs`.
-    pub(super) weight: usize,
-    pub(super) headroom: Headroom,
+    pub(super) capacity: Capacity,
+    pub(super) upkeep: Upkeep,
     pub(super) recent: RecentChanges,
     pub(super) era: u64,
     /// Keys touched by running local changes.
     changing: HashMap<Key, usize>,
     /// Local changes that the server has not seen yet.
     pub(super) unconfirmed: UnconfirmedChanges,
-    /// Released promises, until the server confirms the release. A reply that crosses it on the
-    /// wire carries a promise that the server is about to drop.
-    pub(super) leaving: HashSet<Key>,
+    pub(super) releases: Releases,
+    pub(super) locations: Locations,
 }
 
 impl Cache {
-    pub(super) fn new() -> Cache {
+    pub(super) fn new(capacity: Capacity) -> Cache {
         Cache {
-            nodes: LruCache::unbounded(),
-            dirs: LruCache::unbounded(),
+            nodes: Table::default(),
+            dirs: Table::default(),
             before: None,
             evicted: LruCache::unbounded(),
             demand: Demand::new(),
-            weight: 0,
-            headroom: Headroom::default(),
+            capacity,
+            upkeep: Upkeep::default(),
             recent: RecentChanges::default(),
             era: 0,
             changing: HashMap::new(),
             unconfirmed: UnconfirmedChanges::default(),
-            leaving: HashSet::new(),
+            releases: Releases::default(),
+            locations: Locations::new(),
         }
     }
 
+    pub(super) fn size(&mut self) -> Size {
+        let bytes = self.nodes.bytes() + self.dirs.bytes();
+        Size { bytes, promises: self.nodes.len() + self.dirs.len() }
+    }
+
     // Lookups.
+
+    /// The directory and the name by which an inode was last seen.
+    pub(super) fn location(&self, ino: Ino) -> Option<&(Ino, Name)> {
+        self.locations.get(ino).or_else(|| self.nodes.peek(&ino)?.location.as_ref())
+    }
 
     pub(super) fn hidden(&self, key: &Key) -> bool {
         !self.changing.is_empty() && self.changing.contains_key(key)
@@ -86,16 +101,17 @@ impl Cache {
             Some(entry) => entry.target,
             // It exists without being listed.
             None if name.as_bytes() == SNAPSHOTS_DIR.as_bytes() => None,
-            None => dir.listing.is_some().then_some(Target::Absent),
+            None => dir.complete_at.map(|_| Target::Absent),
         }
     }
 
     pub(super) fn listing(&mut self, dir: Ino) -> Option<Listing> {
-        if let Some(known) = self.dirs.peek(&dir)
-            && let Some(listing) = long_listing::without_attrs(&self.nodes, known)
+        if self
+            .dirs
+            .peek(&dir)
+            .is_some_and(|known| long_listing::has_lost_attrs(&self.nodes, known))
         {
             // The listing and its attributes are fetched again together.
-            long_listing::promote_attrs(&mut self.nodes, &listing.items);
             self.drop_listing(dir);
         }
         let hidden = self.hidden(&Key::Listing(dir));
@@ -110,19 +126,33 @@ impl Cache {
         let known = self.nodes.iter().filter(|(_, node)| node.attr.is_some());
         let attrs = known.filter(|(ino, node)| !private(**ino, node)).map(|(ino, _)| *ino);
         let has_names = |dir: &Dir| dir.names.values().any(|entry| entry.target.is_some());
-        let dirs = self.dirs.iter().filter(|(_, dir)| dir.listing.is_some() || has_names(dir));
+        let dirs = self.dirs.iter().filter(|(_, dir)| dir.complete_at.is_some() || has_names(dir));
         (attrs.collect(), dirs.map(|(ino, _)| *ino).collect())
     }
 
     // Replies to reads.
 
+    /// Whether a promise that was requested at `stamp` has not been dropped or released since.
+    pub(super) fn is_current(&self, stamp: RequestStamp, promise: Promise) -> bool {
+        stamp.era == self.era && self.releases.allows(promise, stamp.confirmations)
+    }
+
+    /// The same for both promises on an inode. The release of either can end its delegation.
+    pub(super) fn are_current(&self, stamp: RequestStamp, ino: Ino) -> bool {
+        self.is_current(stamp, Promise::Attr(ino)) && self.is_current(stamp, Promise::Dir(ino))
+    }
+
+    /// A promise, unless there is no room to keep what is promised.
+    pub(super) fn admit(&mut self, promised: bool, as_of: u64) -> PromiseSeq {
+        PromiseSeq((promised && self.capacity.admits(self.size())).then_some(Seq(as_of)))
+    }
+
     /// Whether a reply about `key` may be kept. `promise`: the key whose promise covers it.
     fn keeps(&self, stamp: RequestStamp, promised: PromiseSeq, key: &Key, promise: &Key) -> bool {
         promised.0.is_some_and(|as_of| {
-            stamp.era == self.era
+            self.is_current(stamp, promise.promise())
                 && self.recent.allows(key, as_of)
                 && self.recent.allows(promise, as_of)
-                && !self.leaving.contains(promise)
                 && !self.has_unconfirmed(key)
         })
     }
@@ -141,7 +171,7 @@ impl Cache {
             return cached.clone();
         }
         if self.keeps(stamp, promised, &key, &key) {
-            let node = self.nodes.get_or_insert_mut(attr.ino, Node::default);
+            let node = self.nodes.get_or_default(attr.ino);
             if node.attr.as_ref().is_none_or(|old| old.attr_ver != attr.attr_ver) {
                 node.xattrs = None;
             }
@@ -195,24 +225,25 @@ impl Cache {
         for item in listing.items.iter() {
             self.set_name(dir, &item.name, Some(Target::Present(item.ino)));
         }
-        let known = self.dirs.get_or_insert_mut(dir, Dir::default);
-        self.weight -= known.weight();
-        // Names that the listing does not have do not exist.
-        let listed: HashSet<&Name> = listing.items.iter().map(|item| &item.name).collect();
-        for (name, entry) in &mut known.names {
-            if !listed.contains(name) {
+        let known = self.dirs.get_or_default(dir);
+        if known.names.len() > listing.items.len() {
+            // Names that the listing does not have do not exist.
+            let listed: HashSet<&Name> = listing.items.iter().map(|item| &item.name).collect();
+            for (_, entry) in known.names.iter_mut().filter(|(name, _)| !listed.contains(name)) {
                 entry.target = Some(Target::Absent);
             }
         }
-        drop(listed);
+        known.names_only = long_listing::lacks_attrs(&self.nodes, &listing.items);
+        known.complete_at = Some(listing.dir_ver);
         (known.listing, known.local_from) = (Some(listing), None);
-        self.weight += known.weight();
+        self.promote_ancestors(dir);
     }
 
-    /// Follows each attempt to store a listing.
-    pub(super) fn after_listing(&mut self, dir: Ino, listing: &Listing) {
-        let needed = long_listing::after_store(&mut self.nodes, self.dirs.peek_mut(&dir), listing);
-        self.headroom = needed.unwrap_or(self.headroom);
+    /// The kernel walks through the ancestors of a directory in use without any request.
+    pub(super) fn promote_ancestors(&mut self, dir: Ino) {
+        for ancestor in Vec::from_iter(self.ancestors(dir)) {
+            self.dirs.promote(&ancestor);
+        }
     }
 
     /// A name whose state is unknown and a complete listing exclude each other.
@@ -220,12 +251,18 @@ impl Cache {
         if target.is_none() {
             self.drop_listing(dir);
         }
-        let dir = self.dirs.get_or_insert_mut(dir, Dir::default);
-        if let Some(entry) = dir.names.get_mut(name) {
-            entry.target = target;
-        } else if target.is_some() {
-            dir.names.insert(name.clone(), Entry { target, ..Entry::default() });
-            self.weight += 1;
+        let known = self.dirs.get_or_default(dir);
+        if target.is_some() || known.names.contains_key(name) {
+            known.names.get_or_default(name).target = target;
+        }
+        if known.names.needs_pruning() || known.heap_bytes() > self.capacity.directory_max() {
+            self.upkeep.crowded.insert(dir);
+        }
+        if let Some(Target::Present(ino)) = target
+            && let Some(node) = self.nodes.peek_mut(&ino)
+            && node.location.as_ref().is_none_or(|known| (known.0, &known.1) != (dir, name))
+        {
+            node.location = Some((dir, name.clone()));
         }
     }
 
@@ -256,6 +293,7 @@ impl Cache {
     pub(super) fn own_attr(&mut self, stamp: RequestStamp, as_of: Seq, promised: bool, attr: Attr) {
         let (ino, key) = (attr.ino, Key::Attr(attr.ino));
         self.changed_here(key.clone(), as_of);
+        self.upkeep.removed.extend((attr.nlink == 0).then_some(ino));
         let newer = |old: &Attr| old.attr_ver > attr.attr_ver;
         if self.nodes.peek(&ino).and_then(|node| node.attr.as_ref()).is_some_and(newer) {
             return;
@@ -263,7 +301,7 @@ impl Cache {
         // The promise in the reply to a change covers only inodes that have a name.
         let promised = promised && attr.nlink > 0;
         if self.keeps(stamp, PromiseSeq(promised.then_some(as_of)), &key, &key) {
-            let node = self.nodes.get_or_insert_mut(ino, Node::default);
+            let node = self.nodes.get_or_default(ino);
             // A change of a name affects no extended attribute.
             let known = node.attr.as_ref().map(Attr::own_version);
             node.xattrs.take_if(|_| known != Some(attr.own_version()));
@@ -307,16 +345,14 @@ impl Cache {
     /// Applies a change to a listing if `allowed`; otherwise drops the listing.
     pub(super) fn edit_listing(&mut self, allowed: bool, dir: Ino, dir_ver: u64, edit: &Edit) {
         let Some(known) = self.dirs.get_mut(&dir) else { return };
-        self.weight -= known.weight();
-        let bound = match edit {
-            Edit::Added(..) => LISTING_MAX - 1,
-            Edit::Removed(_) | Edit::Moved(..) | Edit::Unknown => SEARCHED_MAX,
-        };
+        // The names stay complete if only their order is too costly to maintain.
+        let follows = |old: &u64| allowed && old + 1 == dir_ver && *edit != Edit::Unknown;
+        known.complete_at = known.complete_at.filter(follows).map(|_| dir_ver);
+        let bound = if matches!(edit, Edit::Added(..)) { usize::MAX } else { SEARCHED_MAX };
         let old = known.listing.take().filter(|l| allowed && l.items.len() <= bound);
         known.listing = old.and_then(|listing| listing.after(edit, dir_ver));
         let chosen = known.listing.as_ref().and_then(|listing| listing.cookie_of(edit));
         known.local_from = known.local_from.into_iter().chain(chosen).min();
-        self.weight += known.weight();
     }
 
     /// Drops the cached value of a key, but keeps the promise and the kernel's cache time.
@@ -337,7 +373,7 @@ impl Cache {
             Key::Dir(dir) => {
                 self.drop_listing(*dir);
                 if let Some(dir) = self.dirs.get_mut(dir) {
-                    dir.names.values_mut().for_each(|entry| entry.target = None);
+                    dir.names.iter_mut().for_each(|(_, entry)| entry.target = None);
                 }
             }
         }
@@ -345,7 +381,7 @@ impl Cache {
 
     pub(super) fn drop_listing(&mut self, dir: Ino) {
         if let Some(dir) = self.dirs.get_mut(&dir) {
-            self.weight -= dir.listing.take().map_or(0, |listing| listing.items.len());
+            (dir.listing, dir.complete_at) = (None, None);
         }
     }
 
@@ -354,7 +390,12 @@ impl Cache {
     /// Attributes of `ino` change at `seq`; the promise is used up.
     pub(super) fn push_attr(&mut self, ino: Ino, seq: Seq, now: BootTime, stale: &mut Stale) {
         self.recent.raise(Key::Attr(ino), seq);
-        self.nodes.pop(&ino).iter().for_each(|node| stale.attr(ino, node, now));
+        self.include_released(Promise::Attr(ino), stale);
+        let Some(node) = self.nodes.pop(&ino) else { return };
+        stale.attr(ino, &node, now);
+        if let Some((dir, name)) = node.location.filter(|_| self.locations.get(ino).is_none()) {
+            self.locations.record_location(dir, &name, ino);
+        }
     }
 
     /// Names of `dir` change at `seq`; the promise stays.
@@ -372,13 +413,14 @@ impl Cache {
         if self.dirs.get_mut(&dir).is_some_and(|known| std::mem::take(&mut known.in_kernel)) {
             stale.listings.push(dir);
         }
+        let is_released = self.include_released(Promise::Dir(dir), stale);
         for name in names {
             self.recent.raise(Key::Name(dir, name.clone()), seq);
             let cached = self.dirs.get_mut(&dir).and_then(|known| known.names.remove(name));
-            self.weight -= usize::from(cached.is_some());
             match (self.evicted.pop(&(dir, name.clone())), cached) {
                 (Some(_), _) => stale.changed(dir, name),
                 (None, Some(entry)) => stale.entry(dir, name, &entry, now),
+                (None, None) if is_released => stale.changed(dir, name),
                 (None, None) => {}
             }
         }
@@ -388,17 +430,18 @@ impl Cache {
     pub(super) fn push_dir(&mut self, dir: Ino, seq: Seq, now: BootTime, stale: &mut Stale) {
         self.recent.raise(Key::Dir(dir), seq);
         self.recent.raise(Key::Listing(dir), seq);
+        self.include_released(Promise::Dir(dir), stale);
         let first = stale.entries.len();
         self.pop_dir(dir, now, stale);
         // Most of the names are unchanged, and programs may be working below them.
         stale.entries[first..].iter_mut().for_each(|entry| entry.lapsed = true);
     }
 
-    pub(super) fn pop_dir(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) {
-        let Some(known) = self.dirs.pop(&dir) else { return };
-        self.weight -= known.weight();
+    pub(super) fn pop_dir(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) -> Option<Dir> {
+        let known = self.dirs.pop(&dir)?;
         stale.listings.extend(known.in_kernel.then_some(dir));
         known.names.iter().for_each(|(name, entry)| stale.entry(dir, name, entry, now));
+        Some(known)
     }
 
     /// Drops all promises up to `seq`. Returns what the kernel may still cache after `now`.
@@ -417,49 +460,10 @@ impl Cache {
 
     fn clear(&mut self, now: BootTime) -> Stale {
         let stale = self.kernel_view(now);
-        if !self.dirs.is_empty() {
-            let nodes = std::mem::replace(&mut self.nodes, LruCache::unbounded());
-            let dirs = std::mem::replace(&mut self.dirs, LruCache::unbounded());
+        let (nodes, dirs) = (std::mem::take(&mut self.nodes), std::mem::take(&mut self.dirs));
+        if dirs.len() > 0 {
             self.before = Some((nodes, dirs));
         }
-        self.nodes.clear();
-        self.weight = 0;
         stale
-    }
-
-    // Bounds.
-
-    /// Releases the least recently used inode and directory if their limits are exceeded.
-    pub(super) fn release_promises(
-        &mut self,
-        nodes: usize,
-        weight: usize,
-        now: BootTime,
-        out: &mut super::ReleasedPromises,
-    ) {
-        let oldest =
-            self.nodes.peek_lru().map(|(ino, _)| *ino).filter(|_| self.nodes.len() > nodes);
-        if let Some(ino) = oldest.filter(|ino| self.unconfirmed.pending.has(*ino)) {
-            // The release would end its delegation before its changes have arrived.
-            self.nodes.promote(&ino);
-        } else if oldest.is_some()
-            && let Some((ino, node)) = self.nodes.pop_lru()
-        {
-            self.leaving.insert(Key::Attr(ino));
-            out.attrs.push(ino);
-            out.stale.attr(ino, &node, now);
-        }
-        if self.weight > weight
-            && let Some((&dir, _)) = self.dirs.peek_lru()
-        {
-            if self.unconfirmed.dirs.contains_key(&dir) {
-                // Its pending changes must reach the server first.
-                self.dirs.promote(&dir);
-                return;
-            }
-            self.leaving.insert(Key::Dir(dir));
-            out.dirs.push(dir);
-            self.pop_dir(dir, now, &mut out.stale);
-        }
     }
 }

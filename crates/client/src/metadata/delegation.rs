@@ -3,7 +3,9 @@
 
 use super::cache::Cache;
 use super::demand::Budget;
-use super::{Key, Metadata, RequestStamp, Target};
+use super::names::Entry;
+use super::table::HeapSize;
+use super::{Key, Metadata, RequestStamp};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{BootTime, Ino, Seq};
 use std::collections::{HashSet, VecDeque};
@@ -91,12 +93,12 @@ impl Cache {
 
     fn delegated_on_request(&mut self, stamp: RequestStamp, as_of: Seq, ino: Ino) {
         // A release of a promise that crossed the reply has ended the delegation.
-        if self.leaving.contains(&Key::Attr(ino)) || self.leaving.contains(&Key::Dir(ino)) {
+        if !self.are_current(stamp, ino) {
             return;
         }
         self.delegated(stamp, as_of, ino);
         // A recall that overtook the reply has raised the sequence number of this key.
-        let is_valid = stamp.era == self.era && self.recent.allows(&Key::Listing(ino), as_of);
+        let is_valid = self.recent.allows(&Key::Listing(ino), as_of);
         if let Some(node) = self.nodes.peek_mut(&ino).filter(|_| is_valid) {
             node.delegated = node.attr.as_ref().is_some_and(|attr| attr.kind != Kind::Directory);
         }
@@ -111,7 +113,7 @@ impl Cache {
     }
 
     /// A directory and its cached ancestors, nearest first.
-    fn ancestors(&self, dir: Ino) -> impl Iterator<Item = Ino> + '_ {
+    pub(super) fn ancestors(&self, dir: Ino) -> impl Iterator<Item = Ino> + '_ {
         let parent = |dir: &Ino| self.peek_attr(*dir).map(|a| a.parent).filter(|up| up != dir);
         std::iter::successors(Some(dir), parent).take(DEPTH_MAX)
     }
@@ -122,10 +124,7 @@ impl Cache {
         if let Some(listing) = &known.listing {
             return listing.items.iter().map(|item| item.ino).collect();
         }
-        let present = known.names.values().filter_map(|entry| match entry.target? {
-            Target::Present(ino) => Some(ino),
-            Target::Absent => None,
-        });
+        let present = known.names.values().filter_map(Entry::inode);
         let mut inos: Vec<Ino> = present.take(SCAN_MAX).collect();
         inos.sort_unstable();
         inos
@@ -159,6 +158,9 @@ impl Cache {
                     true => queue.extend(is_spread.then_some(ino)),
                     false => wanted.extend(self.is_wanted(now, ino).then_some(ino)),
                 }
+                if wanted.len() >= inodes {
+                    break;
+                }
             }
         }
         wanted.truncate(inodes);
@@ -168,7 +170,7 @@ impl Cache {
     /// Records a delegation, unless it has ended since: an `undelegate` that overtook the reply has
     /// raised the listing's sequence number.
     pub(super) fn delegated(&mut self, stamp: RequestStamp, as_of: Seq, dir: Ino) {
-        let valid = stamp.era == self.era && self.recent.allows(&Key::Listing(dir), as_of);
+        let valid = self.are_current(stamp, dir) && self.recent.allows(&Key::Listing(dir), as_of);
         let known = self.dirs.get_mut(&dir).filter(|known| valid && known.delegated.is_none());
         if let Some(known) = known {
             known.delegated = Some(self.unconfirmed.delegation());
@@ -195,7 +197,10 @@ impl Cache {
     /// Whether a directory is delegated and has no attribute change in flight, which a namespace
     /// change could overtake.
     pub(super) fn can_change_names(&mut self, dir: Ino) -> bool {
-        !self.unconfirmed.pending.has(dir) && self.is_quiet(dir)
+        // A directory cannot be evicted while early changes keep following each other.
+        let limit = self.capacity.directory_max();
+        let fits = self.dirs.peek(&dir).is_some_and(|known| known.heap_bytes() <= limit);
+        fits && !self.unconfirmed.pending.has(dir) && self.is_quiet(dir)
     }
 
     /// Whether a directory is delegated and no synchronous request is changing it.

@@ -1,12 +1,13 @@
-//! What the metadata cache holds for an inode, a directory and a name.
+//! What the metadata cache holds for an inode and for a directory.
 
-use super::listing::Listing;
+use super::Xattrs;
+use super::listing::{Item, Listing};
+use super::names::Names;
+use super::table::HeapSize;
 use super::unconfirmed::Delegation;
-use super::{Target, Xattrs};
 use dfs_core::attr::Attr;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino};
-use std::collections::HashMap;
 use std::sync::Arc;
 
 /// An inode under a callback promise. `attr` is missing after a local change with a partly unknown
@@ -22,22 +23,27 @@ pub(super) struct Node {
     pub(super) home: Option<(Ino, Delegation)>,
     /// A file that is delegated to this client.
     pub(super) delegated: bool,
+    /// The directory and the name by which it was last seen.
+    pub(super) location: Option<(Ino, Name)>,
 }
 
-/// A name of a directory under promise; `target` may be missing as in [`Node`].
-#[derive(Default)]
-pub(super) struct Entry {
-    pub(super) target: Option<Target>,
-    /// The kernel was told that the target is a directory.
-    pub(super) is_directory: bool,
-    pub(super) kernel_until: BootTime,
+impl HeapSize for Node {
+    fn heap_bytes(&self) -> usize {
+        let xattrs = self.xattrs.iter().flat_map(|all| all.iter());
+        let xattrs = xattrs.map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len());
+        self.attr.as_ref().map_or(0, |attr| attr.link_target.len()) + xattrs.sum::<usize>()
+    }
 }
 
 /// The names of a directory under promise.
 #[derive(Default)]
 pub(super) struct Dir {
-    pub(super) names: HashMap<Name, Entry>,
-    /// With a listing, a name that is not in `names` does not exist.
+    pub(super) names: Names,
+    /// The directory's version, if a name that is not in `names` does not exist.
+    pub(super) complete_at: Option<u64>,
+    /// Lookups at the server since it was last listed for them.
+    pub(super) misses: u64,
+    /// The order of the names, if they are complete.
     pub(super) listing: Option<Listing>,
     /// The cookies of the listing from this one on were chosen here.
     pub(super) local_from: Option<u64>,
@@ -49,10 +55,10 @@ pub(super) struct Dir {
     pub(super) delegated: Option<Delegation>,
 }
 
-impl Dir {
-    /// Its cost against the limit on cached names.
-    pub(super) fn weight(&self) -> usize {
-        self.names.len() + self.listing.as_ref().map_or(0, |l| l.items.len())
+impl HeapSize for Dir {
+    fn heap_bytes(&self) -> usize {
+        let items = self.listing.as_ref().map_or(0, |listing| listing.items.capacity());
+        self.names.heap_bytes() + items * size_of::<Item>()
     }
 }
 

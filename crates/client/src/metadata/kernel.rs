@@ -1,22 +1,24 @@
 //! Tracks what the kernel has cached, for how long, and what it must invalidate.
 
 use super::cache::Cache;
-use super::entries::{Dir, Entry, Node, Reported};
+use super::entries::{Dir, Node, Reported};
+use super::names::Entry;
+use super::table::Table;
 use super::{Key, Metadata, Stale, Target};
 use crate::kernel::StaleEntry;
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::callback::Key as Promise;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
-use lru::LruCache;
 use std::time::Duration;
 
 /// Names that are remembered after the promise on their directory was broken.
 const EVICTED_MAX: usize = 16_384;
 
 /// The target of a name, if it was ever reported to the kernel.
-fn reported(nodes: &LruCache<Ino, Node>, entry: &Entry) -> Option<Reported> {
+fn reported(nodes: &Table<Node>, entry: &Entry) -> Option<Reported> {
     let Some(Target::Present(ino)) = entry.target else { return None };
     (entry.kernel_until > BootTime::default()).then(|| {
         let attr = nodes.peek(&ino).and_then(|node| node.attr.clone());
@@ -29,7 +31,7 @@ impl Cache {
     /// The target of a name as last reported to the kernel, even if the promise has ended. Older
     /// records follow.
     fn last_reported(&self, dir: Ino, name: &Name) -> impl Iterator<Item = Reported> + use<> {
-        let among = |nodes: &LruCache<Ino, Node>, dirs: &LruCache<Ino, Dir>| {
+        let among = |nodes: &Table<Node>, dirs: &Table<Dir>| {
             reported(nodes, dirs.peek(&dir)?.names.get(name)?)
         };
         let is_absent = || {
@@ -46,15 +48,39 @@ impl Cache {
     pub(super) fn remember_reported_names(&mut self, push: &v1::Inval) {
         for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
             let What::DirAll(dir) = *what else { continue };
-            for (name, entry) in self.dirs.peek(&Ino(dir)).iter().flat_map(|known| &known.names) {
+            for (name, entry) in self.dirs.peek(&Ino(dir)).iter().flat_map(|known| &*known.names) {
                 if let Some(target) = reported(&self.nodes, entry) {
                     self.evicted.put((Ino(dir), name.clone()), target);
                 }
             }
         }
+        self.limit_evicted();
+    }
+
+    /// The same for the subdirectories of a directory that has left the cache.
+    pub(super) fn remember_subdirectories(&mut self, dir: Ino, known: &Dir) {
+        for (name, entry) in known.names.iter().filter(|(_, entry)| entry.is_directory) {
+            if let Some(target) = reported(&self.nodes, entry) {
+                self.evicted.put((dir, name.clone()), target);
+            }
+        }
+        self.limit_evicted();
+    }
+
+    fn limit_evicted(&mut self) {
         while self.evicted.len() > EVICTED_MAX {
             self.evicted.pop_lru();
         }
+    }
+
+    /// If a promise is being released, makes an invalidation wait until the kernel has dropped what
+    /// it covered, and returns true.
+    pub(super) fn include_released(&self, promise: Promise, stale: &mut Stale) -> bool {
+        let is_released = self.releases.pending.contains(&promise);
+        if is_released {
+            stale.released(promise);
+        }
+        is_released
     }
 
     pub(super) fn share_attr(&mut self, ino: Ino, until: BootTime) -> Option<Attr> {
@@ -72,10 +98,11 @@ impl Cache {
         let mut stale = Stale::default();
         let nodes = self.nodes.iter().filter(|(_, node)| node.kernel_until > now);
         stale.attrs.extend(nodes.map(|(ino, _)| *ino));
-        for (dir, known) in &self.dirs {
+        for (dir, known) in self.dirs.iter() {
             stale.listings.extend(known.in_kernel.then_some(*dir));
             known.names.iter().for_each(|(name, entry)| stale.entry(*dir, name, entry, now));
         }
+        self.releases.pending.iter().for_each(|promise| stale.released(*promise));
         stale.entries.iter_mut().for_each(|entry| entry.lapsed = true);
         stale
     }
@@ -100,12 +127,8 @@ impl Metadata {
         if cache.name(dir, name) != Some(target) {
             return false;
         }
-        let dir = cache.dirs.get_mut(&dir).expect("the name was found in it");
-        if !dir.names.contains_key(name) {
-            cache.weight += 1;
-        }
-        let entry = dir.names.entry(name.clone()).or_default();
-        entry.target = Some(target);
+        cache.set_name(dir, name, Some(target));
+        let entry = cache.dirs.get_or_default(dir).names.get_or_default(name);
         if let Target::Present(ino) = target
             && let Some(attr) = cache.nodes.peek(&ino).and_then(|node| node.attr.as_ref())
         {
@@ -163,6 +186,14 @@ impl Metadata {
 }
 
 impl Stale {
+    fn released(&mut self, promise: Promise) {
+        match promise {
+            Promise::Attr(ino) => self.attrs.push(ino),
+            // The listing is queued behind the evicted names.
+            Promise::Dir(dir) => self.listings.push(dir),
+        }
+    }
+
     pub(super) fn attr(&mut self, ino: Ino, node: &Node, now: BootTime) {
         if node.kernel_until > now {
             self.attrs.push(ino);

@@ -10,9 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const FIRST_COOKIE: u64 = 256;
 /// Cookies stay below this (they are signed in the kernel).
 pub(super) const COOKIE_END: u64 = 1 << 63;
-/// Longer listings are streamed at each use and not kept. The attributes of this many entries fit
-/// into the cache ([`NODES_MAX`](super::NODES_MAX)).
-pub const LISTING_MAX: usize = 122_880;
 
 /// A name in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]

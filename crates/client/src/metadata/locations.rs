@@ -6,7 +6,7 @@ use dfs_core::name::Name;
 use lru::LruCache;
 use std::num::NonZeroUsize;
 
-/// Number of inodes whose location is remembered.
+/// Number of inodes whose location is remembered even if they are not cached.
 const LOCATIONS_MAX: usize = 65_536;
 /// Maximum depth of a reconstructed path.
 const DEPTH_MAX: usize = 1024;
@@ -29,19 +29,19 @@ impl Locations {
         self.last.put(ino, (dir, name.clone()));
     }
 
-    pub(super) fn name(&self, ino: Ino) -> Option<Name> {
-        self.last.peek(&ino).map(|(_, name)| name.clone())
+    pub(super) fn get(&self, ino: Ino) -> Option<&(Ino, Name)> {
+        self.last.peek(&ino)
     }
 
-    pub(super) fn dir(&self, ino: Ino) -> Option<Ino> {
-        self.last.peek(&ino).map(|(dir, _)| *dir)
-    }
-
-    /// `/dir/name`, or `inode N/name` starting at the first ancestor with an unknown location.
-    pub(super) fn path(&self, ino: Ino) -> Vec<u8> {
+    /// `/dir/name`, or `inode N/name` starting at the first ancestor that `locate` does not know.
+    pub(super) fn path<'a>(
+        &self,
+        ino: Ino,
+        locate: impl Fn(Ino) -> Option<&'a (Ino, Name)>,
+    ) -> Vec<u8> {
         let (mut at, mut names) = (ino, Vec::new());
         while at != self.root && names.len() < DEPTH_MAX {
-            let Some((dir, name)) = self.last.peek(&at) else { break };
+            let Some((dir, name)) = locate(at) else { break };
             names.push(name);
             at = *dir;
         }
@@ -62,19 +62,20 @@ mod tests {
     #[test]
     fn path_begins_at_the_root_or_at_what_is_known() {
         let name = |text: &str| Name::new(text.as_bytes()).unwrap();
+        let path = |all: &Locations, ino| all.path(ino, |ino| all.get(ino));
         let mut locations = Locations::new();
         locations.root = Ino(5);
-        assert_eq!(locations.path(Ino(9)), b"inode 9");
+        assert_eq!(path(&locations, Ino(9)), b"inode 9");
         locations.record_location(Ino(8), &name("f"), Ino(9));
-        assert_eq!(locations.path(Ino(9)), b"inode 8/f");
+        assert_eq!(path(&locations, Ino(9)), b"inode 8/f");
         locations.record_location(Ino(5), &name("d"), Ino(8));
-        assert_eq!(locations.path(Ino(9)), b"/d/f");
+        assert_eq!(path(&locations, Ino(9)), b"/d/f");
         locations.record_location(Ino(5), &name("moved"), Ino(9));
-        assert_eq!(locations.path(Ino(9)), b"/moved");
-        assert_eq!(locations.name(Ino(9)), Some(name("moved")));
-        assert_eq!(locations.name(Ino(5)), None);
+        assert_eq!(path(&locations, Ino(9)), b"/moved");
+        assert_eq!(locations.get(Ino(9)), Some(&(Ino(5), name("moved"))));
+        assert_eq!(locations.get(Ino(5)), None);
         // Renames by other clients can leave a cycle.
         locations.record_location(Ino(8), &name("x"), Ino(8));
-        assert!(locations.path(Ino(8)).starts_with(b"inode 8/x/x"));
+        assert!(path(&locations, Ino(8)).starts_with(b"inode 8/x/x"));
     }
 }

@@ -6,29 +6,36 @@
 //! was valid then; the caller checks the lease. There is one lock, never held across a wait.
 
 mod cache;
+mod capacity;
 mod delegation;
 mod demand;
 mod entries;
+mod eviction;
 mod kernel;
 mod listing;
 mod locations;
 mod long_listing;
+mod names;
 mod overlay;
 mod prefetch;
 mod recent;
+mod releases;
+mod table;
 #[cfg(test)]
 mod tests;
+mod types;
 mod unconfirmed;
+mod upkeep;
 
 use crate::clock::Clock;
-use crate::kernel::StaleEntry;
 use cache::Cache;
+use capacity::Capacity;
 use dfs_core::attr::Attr;
+use dfs_core::callback::Key as Promise;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino, Seq};
 use dfs_proto::v1;
-pub use listing::{Edit, FIRST_COOKIE, Item, LISTING_MAX, Listing};
-use locations::Locations;
+pub use listing::{Edit, FIRST_COOKIE, Item, Listing};
 pub use overlay::LinkOrRename;
 pub(crate) use overlay::{AttrChange, LocalChange, NewInode, Parent};
 pub(crate) use prefetch::ENTRIES_PER_LOOKUP;
@@ -38,121 +45,33 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 #[cfg(test)]
 pub(crate) use tests::plain_attr;
+use tokio::sync::Notify;
+pub use types::{Key, NameChange, ReleasedPromises, RequestStamp, Stale, Target, Xattrs};
+use types::{PromiseSeq, Usage};
 
 deprecated_names!(metadata);
 
-/// Maximum cached inodes. With the directories, well below the server's promise limit per session.
+#[deprecated = "the cache is limited in bytes"]
+#[doc(hidden)]
 pub const NODES_MAX: usize = 131_072;
-/// Maximum cached names in all directories. Names in a listing count twice.
+#[deprecated = "the cache is limited in bytes"]
+#[doc(hidden)]
 pub const NAMES_MAX: usize = 524_288;
-/// Excess over a limit at which new entries are refused until it is evicted.
-const EXCESS: usize = 8192;
+#[deprecated = "the cache is limited in bytes"]
+#[doc(hidden)]
+pub const LISTING_MAX: usize = 122_880;
 
+/// The least number of released promises that stay known individually.
+const RELEASES_REMEMBERED: usize = 8192;
 /// The TTL of data that the kernel caches until it is invalidated; longer than any mount.
 const UNTIL_INVALIDATED: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
-/// Names of an inode's extended attributes with their values, sorted by name.
-pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// A unit of invalidation.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Key {
-    /// Attributes, extended attributes and link target of an inode.
-    Attr(Ino),
-    /// One name of a directory.
-    Name(Ino, Name),
-    /// The list of all names of a directory.
-    Listing(Ino),
-    /// Everything about the names of a directory.
-    Dir(Ino),
-}
-
-impl Key {
-    /// The keys touched by adding or removing a name in `dir`.
-    pub(crate) fn touched_by(dir: Ino, name: &Name) -> Vec<Key> {
-        vec![Key::Name(dir, name.clone()), Key::Listing(dir), Key::Attr(dir)]
-    }
-}
-
-/// The target of a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// An inode.
-    Present(Ino),
-    /// The name does not exist.
-    Absent,
-}
-
-/// The era in which a request was sent. An era ends when promises are dropped that replies in
-/// flight may still carry; those replies are not cached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestStamp {
-    era: u64,
-}
-
-/// A promise: the sequence number at which the reply was true, or none.
-#[derive(Clone, Copy, Debug)]
-struct PromiseSeq(Option<Seq>);
-
-/// What the kernel may have cached and must invalidate.
-#[derive(Debug, Default)]
-pub struct Stale {
-    /// Inodes whose attributes it may have.
-    pub attrs: Vec<Ino>,
-    /// Names it may have.
-    pub entries: Vec<StaleEntry>,
-    /// Directories of which it may have a listing.
-    pub listings: Vec<Ino>,
-}
-
-impl Stale {
-    /// Whether there is nothing to invalidate.
-    pub fn is_empty(&self) -> bool {
-        self.attrs.is_empty() && self.entries.is_empty() && self.listings.is_empty()
-    }
-}
-
-/// Promises released to make room.
-#[derive(Debug, Default)]
-pub struct ReleasedPromises {
-    /// Inodes.
-    pub attrs: Vec<Ino>,
-    /// Directories.
-    pub dirs: Vec<Ino>,
-    /// What the kernel must invalidate before the release is sent to the server.
-    pub stale: Stale,
-}
-
-impl ReleasedPromises {
-    /// Whether nothing was released.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    fn len(&self) -> usize {
-        self.attrs.len() + self.dirs.len()
-    }
-}
-
-/// A local change of a directory's names, as described by its reply.
-#[derive(Debug)]
-pub struct NameChange<'a> {
-    /// The directory after the change.
-    pub dir: Attr,
-    /// The name that changed.
-    pub name: &'a Name,
-    /// Its new target; `None` if the reply does not say.
-    pub target: Option<Target>,
-    /// How the listing changed, unless another part of the same change says so.
-    pub edit: Option<Edit>,
-}
 
 /// The thread-safe metadata cache of one client.
 pub struct Metadata {
     clock: Arc<dyn Clock>,
     cache: Mutex<Cache>,
-    /// Locked last, and only briefly.
-    locations: Mutex<Locations>,
+    /// Notified when [`release_promises`](Self::release_promises) has work.
+    pub(crate) eviction_needed: Arc<Notify>,
     /// Locked last, and only briefly.
     prefetch: Mutex<Prefetch>,
     /// A user or a group has had a quota. It is set before a delegation is.
@@ -160,15 +79,44 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Creates an empty cache.
+    /// Creates an empty cache that may use a tenth of the machine's or the cgroup's memory.
     pub fn new(clock: Arc<dyn Clock>) -> Metadata {
-        let (cache, locations) = (Mutex::new(Cache::new()), Mutex::new(Locations::new()));
-        let prefetch = Mutex::new(Prefetch::new());
-        Metadata { clock, cache, locations, prefetch, has_owner_quotas: false.into() }
+        let memory = dfs_core::memory::available(|path| std::fs::read_to_string(path).ok());
+        let cache = Mutex::new(Cache::new(Capacity::for_memory(memory)));
+        let (prefetch, eviction_needed, has_owner_quotas) = Default::default();
+        Metadata { clock, cache, prefetch, eviction_needed, has_owner_quotas }
     }
 
-    fn locations(&self) -> MutexGuard<'_, Locations> {
-        self.locations.lock().expect("a panic under this lock is a bug already reported")
+    /// Limits the cache's memory to about `bytes`.
+    pub fn set_size_limit(&self, bytes: u64) {
+        self.cache().capacity.bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    }
+
+    /// Keeps the cache below the number of promises that the server gives.
+    pub(crate) fn set_promises_max(&self, count: usize) {
+        self.cache().capacity.promises_max = count;
+    }
+
+    /// Listings with more entries are streamed at each use and not kept.
+    pub(crate) fn listing_max(&self) -> usize {
+        self.cache().capacity.listing_max()
+    }
+
+    /// The entries that may be fetched ahead of a program.
+    pub(crate) fn prefetch_max(&self) -> u64 {
+        self.cache().capacity.prefetch_max() as u64
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let (now, mut cache) = (self.clock.now(), self.cache());
+        let (used_bytes, limit_bytes) = (cache.size().bytes as u64, cache.capacity.bytes as u64);
+        Usage {
+            used_bytes,
+            limit_bytes,
+            inodes: cache.nodes.len() as u64,
+            is_too_small: cache.upkeep.for_size.is_high(now, limit_bytes),
+            is_limited_by_server: cache.upkeep.for_server.is_high(now, used_bytes),
+        }
     }
 
     /// The inodes whose attributes, and the directories whose names, are served from the cache
@@ -179,18 +127,19 @@ impl Metadata {
 
     /// Sets the root of displayed paths.
     pub fn paths_begin_at(&self, root: Ino) {
-        self.locations().root = root;
+        self.cache().locations.root = root;
     }
 
     /// The root of displayed paths.
     pub fn root(&self) -> Ino {
-        self.locations().root
+        self.cache().locations.root
     }
 
     /// The last known path of an inode, for display. `inode N` if unknown; possibly outdated after
     /// a rename by another client.
     pub fn last_path(&self, ino: Ino) -> Vec<u8> {
-        self.locations().path(ino)
+        let cache = self.cache();
+        cache.locations.path(ino, |ino| cache.location(ino))
     }
 
     /// [`last_path`](Self::last_path), escaped as one line of text.
@@ -200,29 +149,26 @@ impl Metadata {
 
     /// The directory and the name by which an inode was seen last.
     pub(crate) fn last_place(&self, ino: Ino) -> Option<(Ino, Name)> {
-        let locations = self.locations();
-        locations.dir(ino).zip(locations.name(ino))
+        self.cache().location(ino).cloned()
     }
 
     /// Records the [`last_place`](Self::last_place) that an earlier daemon knew.
     pub(crate) fn inherit_place(&self, dir: Ino, name: &Name, ino: Ino) {
-        self.locations().record_location(dir, name, ino);
+        self.cache().locations.record_location(dir, name, ino);
     }
 
     /// The name by which an inode was seen last, if that is still known.
     pub fn last_name(&self, ino: Ino) -> Option<Name> {
-        self.locations().name(ino)
+        Some(self.last_place(ino)?.1)
     }
 
     /// Records a lookup miss in a directory with `entries` entries. Returns true if listing it is
     /// worthwhile and fits; the caller must then call [`end_siblings`](Self::end_siblings).
     pub fn begin_siblings(&self, dir: Ino, entries: u64) -> bool {
-        let room = {
-            let cache = self.cache();
-            let fits = |used: usize, most| used as u64 + entries <= most as u64 / 2;
-            fits(cache.nodes.len(), NODES_MAX) && fits(cache.weight, NAMES_MAX)
-        };
-        room && self.prefetch().stamp(dir, entries)
+        let mut cache = self.cache();
+        let fits = entries <= cache.capacity.listing_max() as u64;
+        let known = cache.dirs.peek_mut(&dir).filter(|_| fits);
+        known.is_some_and(|known| self.prefetch().missed(dir, &mut known.misses, entries))
     }
 
     /// Ends a listing started by [`begin_siblings`](Self::begin_siblings).
@@ -236,16 +182,36 @@ impl Metadata {
 
     /// The directory in which an inode was seen last, if that is still known.
     pub fn last_dir(&self, ino: Ino) -> Option<Ino> {
-        self.locations().dir(ino)
+        Some(self.cache().location(ino)?.0)
     }
 
+    /// Locks the cache, and requests an eviction if earlier calls have filled it.
     fn cache(&self) -> MutexGuard<'_, Cache> {
+        let mut cache = self.lock();
+        self.request_eviction(&mut cache);
+        cache
+    }
+
+    fn request_eviction(&self, cache: &mut Cache) {
+        if eviction::request(cache) {
+            self.eviction_needed.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Cache> {
         self.cache.lock().expect("a panic under this lock is a bug already reported")
     }
 
     /// Captures the era. Call it before sending a request whose reply is to be cached.
     pub fn stamp(&self) -> RequestStamp {
-        RequestStamp { era: self.cache().era }
+        let cache = self.cache();
+        RequestStamp { era: cache.era, confirmations: cache.releases.confirmations }
+    }
+
+    /// Whether a listing of `dir` that was requested at `stamp` can still cache the entry `ino`.
+    pub(crate) fn is_current(&self, stamp: RequestStamp, dir: Ino, ino: Ino) -> bool {
+        let cache = self.cache();
+        cache.is_current(stamp, Promise::Dir(dir)) && cache.is_current(stamp, Promise::Attr(ino))
     }
 
     /// Attributes.
@@ -301,7 +267,7 @@ impl Metadata {
     /// Caches the attributes of a read reply. Returns them, or the cached ones if those are newer.
     pub fn store_attr(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr) -> Attr {
         let mut cache = self.cache();
-        let promised = room(cache.nodes.len(), NODES_MAX, mark.promised_attr, mark);
+        let promised = cache.admit(mark.promised_attr, mark.as_of);
         let attr = cache.store_attr(stamp, promised, attr);
         if let Some(node) = cache.nodes.peek_mut(&attr.ino) {
             node.appended = mark.appended;
@@ -325,24 +291,23 @@ impl Metadata {
     ) {
         self.record_location(dir, name, target);
         let mut cache = self.cache();
-        let promised = room(cache.weight, NAMES_MAX, mark.promised_dir, mark);
+        let promised = cache.admit(mark.promised_dir, mark.as_of);
         cache.store_name(stamp, promised, dir, name, target);
     }
 
     /// Records the location of an inode, for display.
     pub fn record_location(&self, dir: Ino, name: &Name, target: Target) {
         if let Target::Present(ino) = target {
-            self.locations().record_location(dir, name, ino);
+            self.cache().locations.record_location(dir, name, ino);
         }
     }
 
     /// Caches a complete listing, all pages of which were promised at `as_of`.
     pub fn store_listing(&self, stamp: RequestStamp, as_of: Seq, dir: Ino, listing: Listing) {
-        let mark = v1::Mark { as_of: as_of.0, promised_dir: true, ..v1::Mark::default() };
         let mut cache = self.cache();
-        let promised = room(cache.weight, NAMES_MAX, listing.items.len() <= LISTING_MAX, &mark);
-        cache.store_listing(stamp, promised, dir, listing.clone());
-        cache.after_listing(dir, &listing);
+        let fits = listing.items.len() <= cache.capacity.listing_max();
+        let promised = cache.admit(fits, as_of.0);
+        cache.store_listing(stamp, promised, dir, listing);
     }
 
     /// Caches all extended attributes and the matching attributes from a read reply.
@@ -354,7 +319,7 @@ impl Metadata {
         xattrs: Arc<Xattrs>,
     ) {
         let mut cache = self.cache();
-        let promised = room(cache.nodes.len(), NODES_MAX, mark.promised_attr, mark);
+        let promised = cache.admit(mark.promised_attr, mark.as_of);
         cache.store_xattrs(stamp, promised, attr, xattrs);
     }
 
@@ -452,44 +417,28 @@ impl Metadata {
         self.cache().kernel_view(since)
     }
 
-    /// Releases the least recently used promises until the cache is within its limits, and at least
+    /// Releases a batch of the least recently used promises if the cache is too large, and at least
     /// `count` for the server. The caller invalidates the kernel, notifies the server, and calls
     /// [`release_confirmed`](Self::release_confirmed) once the server has confirmed.
     pub fn release_promises(&self, count: usize) -> ReleasedPromises {
         let now = self.clock.now();
-        let mut out = ReleasedPromises::default();
-        let mut cache = self.cache();
-        let headroom = std::mem::take(&mut cache.headroom);
-        loop {
-            let before = out.len();
-            // For the server's request, inodes and directories are released alternately.
-            let more = before < count;
-            let nodes = if more { 0 } else { NODES_MAX - headroom.nodes };
-            let weight = if more { 0 } else { NAMES_MAX - headroom.weight };
-            cache.release_promises(nodes, weight, now, &mut out);
-            if out.len() == before {
-                return out;
-            }
-        }
+        let mut cache = self.lock();
+        let released = eviction::run(&mut cache, now, count);
+        self.request_eviction(&mut cache);
+        released
     }
 
     /// Forgets the unconfirmed releases, because there is a new session.
     pub fn forget_releases(&self) {
-        self.cache().leaving.clear();
+        self.cache().releases.pending.clear();
     }
 
     /// The server has confirmed the release of these promises, so new ones may be cached.
     pub fn release_confirmed(&self, attrs: &[Ino], dirs: &[Ino]) {
         let mut cache = self.cache();
-        // Replies in flight may carry the released promises.
-        cache.era += 1;
-        for key in attrs.iter().copied().map(Key::Attr).chain(dirs.iter().copied().map(Key::Dir)) {
-            cache.leaving.remove(&key);
-        }
+        // A listing in flight displaces at most as many entries as it has stored.
+        let remembered = cache.nodes.len().max(RELEASES_REMEMBERED);
+        let (attrs, dirs) = (attrs.iter().copied(), dirs.iter().copied());
+        cache.releases.confirm(attrs.map(Promise::Attr).chain(dirs.map(Promise::Dir)), remembered);
     }
-}
-
-/// A promise, unless there is no room to keep what is promised.
-fn room(used: usize, bound: usize, promised: bool, mark: &v1::Mark) -> PromiseSeq {
-    PromiseSeq((promised && used < bound + EXCESS).then_some(Seq(mark.as_of)))
 }

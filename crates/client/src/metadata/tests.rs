@@ -364,9 +364,8 @@ impl Model {
             let cookies: Vec<u64> = listing.items.iter().map(|i| i.cookie).collect();
             prop_assert!(cookies.is_sorted_by(|a, b| a < b), "{:?}", cookies);
         }
-        let cache = self.cache.cache();
-        let weight: usize = cache.dirs.iter().map(|(_, dir)| dir.weight()).sum();
-        prop_assert_eq!(cache.weight, weight);
+        let mut cache = self.cache.cache();
+        prop_assert!(cache.nodes.is_consistent() && cache.dirs.is_consistent());
         Ok(())
     }
 }
@@ -456,7 +455,8 @@ fn regression_kernel_acls_without_a_ttl_are_invalidated() {
 fn eviction_releases_the_least_recently_used_promises() {
     let cache = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
     let stamp = cache.stamp();
-    for ino in 0..NODES_MAX as u64 + 5 {
+    cache.set_promises_max(32);
+    for ino in 0..28 + 5 {
         cache.store_attr(stamp, &promised(1), plain_attr(Ino(ino + 2), Kind::File));
     }
     cache.attr(Ino(2));

@@ -20,7 +20,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
@@ -98,9 +98,13 @@ async fn run_session(session: &Session) {
 
 /// Checks the clock periodically, even while the server is unreachable. Never returns.
 async fn run_clock_checks(session: &Session) {
+    let early = session.events().map(|events| events.early_beat()).unwrap_or_default();
     loop {
         session.tick();
-        sleep_until(session.next_beat()).await;
+        if timeout_at(session.next_beat(), early.notified()).await.is_ok() {
+            // Invalidations and renewals run between two batches of an eviction.
+            tokio::task::yield_now().await;
+        }
     }
 }
 
@@ -361,7 +365,12 @@ impl<'a> Stream<'a> {
             if self.session.state().expired {
                 return StreamEnd::Expired;
             }
-            waiting.extend(self.session.outbox.take());
+            let messages = self.session.outbox.take();
+            if messages.iter().any(|message| matches!(message.kind, Some(Say::Forget(_)))) {
+                // The released entries cannot be cached again until a renewal confirms this.
+                self.next_renewal = BootTime::default();
+            }
+            waiting.extend(messages);
             if let Err(e) = self.renew_if_due(&mut waiting) {
                 return e.into();
             }

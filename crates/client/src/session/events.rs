@@ -4,6 +4,7 @@ use dfs_core::range::RangeSet;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use std::sync::Arc;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 /// Handlers for session events. Called without locks, mostly on the control thread; they must not
@@ -54,4 +55,8 @@ pub trait Events: Send + Sync {
     fn attached(&self) {}
     /// The control thread's periodic tick, for housekeeping.
     fn beat(&self);
+    /// Notified when a [`beat`](Events::beat) is needed before its time.
+    fn early_beat(&self) -> Arc<Notify> {
+        Arc::default()
+    }
 }

@@ -1,6 +1,7 @@
 //! The optional features that the server has announced.
 
 use super::Session;
+use dfs_core::limits::PROMISES_PER_SESSION;
 
 impl Session {
     /// Whether the server can order a call after another one (`OneCall.after`).
@@ -56,6 +57,14 @@ impl Session {
     /// Whether the server lets a new daemon continue a session.
     pub(crate) fn allows_takeover(&self) -> bool {
         self.state().attached.takeovers
+    }
+
+    /// The most callback promises that the server gives this session.
+    pub(crate) fn promises_max(&self) -> usize {
+        match self.state().attached.promises_max {
+            0 => PROMISES_PER_SESSION,
+            budget => usize::try_from(budget).unwrap_or(usize::MAX),
+        }
     }
 
     /// Whether the server grants byte-range tokens.

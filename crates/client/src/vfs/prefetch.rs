@@ -223,7 +223,7 @@ impl ListingPrefetcher {
                 && self.client.session.prefetches();
             is_wanted.then_some(attr.size)
         };
-        for dir in state.walk.select(state.in_flight.len(), entries) {
+        for dir in state.walk.select(state.in_flight.len(), metadata.prefetch_max(), entries) {
             self.start(state, creds, dir, Trigger::Walk(purpose));
         }
     }

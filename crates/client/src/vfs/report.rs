@@ -34,10 +34,17 @@ impl Vfs {
     /// connection, the size of the cache, and unsaved and recovered files.
     pub fn usage(&self) -> MountStatusRep {
         let cache = self.content.services.cache.stats();
+        let metadata = self.client.metadata.usage();
         MountStatusRep {
             silent_ms: self.silent_ms(),
             used_bytes: cache.used_bytes,
             limit_bytes: cache.limit_bytes,
+            cache_too_small: self.content.services.cache.is_too_small(),
+            metadata_used_bytes: metadata.used_bytes,
+            metadata_limit_bytes: metadata.limit_bytes,
+            metadata_inodes: metadata.inodes,
+            metadata_too_small: metadata.is_too_small,
+            metadata_limited_by_server: metadata.is_limited_by_server,
             unsaved: self.content.unsaved(),
             recovered: self.content.rescuer.recovered.count(),
             ..MountStatusRep::default()

@@ -3,7 +3,7 @@
 use super::local_names::LocalNames;
 use crate::client::Client;
 use crate::interrupt;
-use crate::metadata::{FIRST_COOKIE, Item, LISTING_MAX, Listing, RequestStamp, Target};
+use crate::metadata::{FIRST_COOKIE, Item, Listing, RequestStamp, Target};
 use crate::rpc::Pages;
 use dfs_core::access::Credentials;
 use dfs_core::name::Name;
@@ -170,10 +170,11 @@ impl Walk {
             if self.purpose == Purpose::Demand {
                 interrupt::wait(client.send_pending_changes()).await?;
             }
-            let now = client.metadata.stamp();
-            if self.fresh.is_none() && std::mem::replace(requested, now) != now {
+            let latest = self.items.last().map_or(dir, |item| item.ino);
+            if !client.metadata.is_current(*requested, dir, latest) {
                 // The pages that were sent ahead could not be cached: their promises may have ended.
                 pages.discard_received();
+                *requested = client.metadata.stamp();
             }
             let stamp = *requested;
             let Some(mut page) = pages.next().await? else { return Ok(false) };
@@ -207,7 +208,7 @@ impl Walk {
         if let Some(attr) = page.dir {
             client.metadata.store_attr(stamp, &mark, convert::attr_from(attr)?);
         }
-        if self.items.len() >= LISTING_MAX {
+        if self.items.len() >= client.metadata.listing_max() {
             // Too long to cache, so the items already returned are dropped.
             self.from = self.items.last().map_or(self.from, |item| item.cookie);
             self.items = Arc::default();
@@ -256,6 +257,7 @@ impl Walk {
             if self.fills_cache && cached.is_some_and(|cached| cached.dir_ver == dir_ver) {
                 return;
             }
+            Arc::make_mut(&mut self.items).shrink_to_fit();
             let listing = Listing::new(dir_ver, Arc::clone(&self.items));
             self.fetched = true;
             self.listing = Some(listing.id);

@@ -4,7 +4,6 @@ use crate::fake::{Fake, Fate, ROOT, config, hard_mount, run, tree};
 use dfs_client::config::RetryPolicy;
 use dfs_client::interrupt::{Interrupt, scope};
 use dfs_client::kernel::NoKernel;
-use dfs_client::metadata::LISTING_MAX;
 use dfs_client::vfs::{Found, Positions, RecordLock, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::lock::Kind;
@@ -226,7 +225,7 @@ fn regression_pages_from_before_a_release_of_promises_are_requested_again() {
             page.iter().map(|listed| listed.cookie).collect()
         };
         assert_eq!(cookies(255).await, [256, 257]);
-        vfs.client().metadata.release_confirmed(&[], &[]);
+        vfs.client().metadata.release_confirmed(&[], &[DIR]);
         assert_eq!(cookies(257).await, [258, 259]);
         assert_eq!(vfs.client().rpc.counts()["read_dir"], 2);
     });
@@ -236,9 +235,10 @@ fn regression_pages_from_before_a_release_of_promises_are_requested_again() {
 fn regression_seek_back_in_an_uncacheable_listing_omits_nothing() {
     run(async {
         let fake = Fake::new();
-        let count = LISTING_MAX as u64 + 1_000;
+        let count = 5_000;
         fake.with(|s| s.names = (0..count).map(|i| (format!("f{i:06}").into(), 10 + i)).collect());
         let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        vfs.client().metadata.set_size_limit(2 << 20);
         let (fh, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         let rest = async |mut after: u64| {
             let mut names = 0;

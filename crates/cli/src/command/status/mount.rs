@@ -41,6 +41,14 @@ pub fn json((mount, answer): &(Mount, Result<MountStatusRep>)) -> Value {
         "cache": String::from_utf8_lossy(&status.cache),
         "cache_used_bytes": status.used_bytes,
         "cache_limit_bytes": status.limit_bytes,
+        "cache_too_small": status.cache_too_small,
+        "metadata_cache": (status.metadata_limit_bytes > 0).then(|| json!({
+            "used_bytes": status.metadata_used_bytes,
+            "limit_bytes": status.metadata_limit_bytes,
+            "inodes": status.metadata_inodes,
+            "too_small": status.metadata_too_small,
+            "limited_by_server": status.metadata_limited_by_server,
+        })),
         "without_passthrough": non_empty(&status.without_passthrough),
         "unsaved": status.unsaved.iter().map(unsaved).collect::<Vec<_>>(),
         "recovered": status.recovered,
@@ -74,6 +82,10 @@ pub fn rows(out: &Output, (mount, answer): &(Mount, Result<MountStatusRep>)) -> 
     let (used, limit) = (text::size(status.used_bytes), text::size(status.limit_bytes));
     let cache = format!("{used} of {limit} in ").into_bytes();
     rows.push(row!["cache", [cache, out.name(&status.cache).into()].concat()]);
+    if status.cache_too_small {
+        rows.push(row!["", "too small for the files in use: raise the mount option cache_size"]);
+    }
+    rows.extend(metadata_cache(status));
     let off = non_empty(&status.without_passthrough).map(|why| format!("off: {why}"));
     rows.push(row!["passthrough", off.as_deref().unwrap_or("on")]);
     rows.extend(unsaved(out, mount, &status.unsaved));
@@ -81,6 +93,24 @@ pub fn rows(out: &Output, (mount, answer): &(Mount, Result<MountStatusRep>)) -> 
         0 => row!["recovered", "none"],
         n => row!["recovered", format!("{n}: could not be saved, see `dfs recovered ls`")],
     });
+    rows
+}
+
+fn metadata_cache(status: &MountStatusRep) -> Vec<Vec<Vec<u8>>> {
+    if status.metadata_limit_bytes == 0 {
+        return Vec::new();
+    }
+    let [used, limit] = [status.metadata_used_bytes, status.metadata_limit_bytes].map(text::size);
+    let inodes = status.metadata_inodes;
+    let noun = if inodes == 1 { "inode" } else { "inodes" };
+    let mut rows = vec![row!["metadata", format!("{used} of {limit} in memory, {inodes} {noun}")]];
+    let remedies = [
+        (status.metadata_too_small, "raise the mount option metadata_cache_size"),
+        (status.metadata_limited_by_server, "the server needs more memory or an upgrade"),
+    ];
+    for (_, remedy) in remedies.iter().filter(|(applies, _)| *applies) {
+        rows.push(row!["", format!("too small for the files in use: {remedy}")]);
+    }
     rows
 }
 
@@ -152,6 +182,21 @@ mod tests {
         assert_eq!(lines[4], "unsaved|2 files, 4.0 KiB");
         assert_eq!(lines[5], "|/mnt/a b: 2.0 KiB for 12 s; no space");
         assert_eq!(lines[6], "|inode 7: 2.0 KiB for 12 s");
+    }
+
+    #[test]
+    fn status_names_the_remedy_for_a_cache_that_is_too_small() {
+        let lines = lines(Ok(MountStatusRep {
+            cache_too_small: true,
+            metadata_used_bytes: 2048,
+            metadata_limit_bytes: 4096,
+            metadata_inodes: 4,
+            metadata_limited_by_server: true,
+            ..Default::default()
+        }));
+        assert!(lines[3].ends_with("raise the mount option cache_size"), "{lines:?}");
+        assert_eq!(lines[4], "metadata|2.0 KiB of 4.0 KiB in memory, 4 inodes");
+        assert!(lines[5].ends_with("the server needs more memory or an upgrade"), "{lines:?}");
     }
 
     #[test]

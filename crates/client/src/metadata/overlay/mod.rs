@@ -12,7 +12,7 @@ mod parent;
 mod tests;
 
 use crate::metadata::cache::Cache;
-use crate::metadata::entries::{Dir, Node};
+use crate::metadata::entries::Node;
 use crate::metadata::unconfirmed::Effect;
 use crate::metadata::{Edit, Key, Listing, Metadata, Target, Xattrs};
 use dfs_core::attr::{Attr, Kind, SetAttr};
@@ -79,6 +79,7 @@ impl Metadata {
         let mut home = None;
         if directory {
             cache.add_empty_directory(attr.ino);
+            cache.promote_ancestors(dir);
         } else {
             if attr.kind == Kind::File {
                 cache.unconfirmed.files.insert(attr.ino, attr.clone());
@@ -86,9 +87,8 @@ impl Metadata {
             home = cache.dirs.peek(&dir).and_then(|known| Some((dir, known.delegated?)));
         }
         let xattrs = attr.has_xattrs.then(|| xattrs.into());
-        cache
-            .nodes
-            .put(attr.ino, Node { attr: Some(attr.clone()), xattrs, home, ..Node::default() });
+        *cache.nodes.get_or_default(attr.ino) =
+            Node { attr: Some(attr.clone()), xattrs, home, ..Node::default() };
         cache.set_name(dir, name, Some(Target::Present(attr.ino)));
         cache.edit_listing(true, dir, dir_ver, &Edit::Added(name.clone(), attr.ino, attr.kind));
         *cache.unconfirmed.dirs.entry(dir).or_default() += 1;
@@ -111,7 +111,7 @@ impl Metadata {
     pub fn still_deferred(&self, ino: Ino) {
         let cache = &mut *self.cache();
         if let Some(attr) = cache.unconfirmed.files.get(&ino) {
-            cache.nodes.get_or_insert_mut(ino, Node::default).attr.get_or_insert(attr.clone());
+            cache.nodes.get_or_default(ino).attr.get_or_insert(attr.clone());
         }
     }
 
@@ -284,7 +284,8 @@ impl Cache {
 
     /// Caches a locally created directory as empty and delegated.
     fn add_empty_directory(&mut self, dir: Ino) {
-        let known = self.dirs.get_or_insert_mut(dir, Dir::default);
+        let known = self.dirs.get_or_default(dir);
+        known.complete_at = Some(0);
         known.listing = Some(Listing::new(0, Arc::default()));
         known.delegated = Some(self.unconfirmed.delegation());
     }

@@ -68,7 +68,8 @@ impl Metadata {
             Some(dir) => cache.confirm_names(stamp, mark, change, dir, attr),
             None => cache.confirm_attributes(stamp, mark, change, attr),
         }
-        let is_delegated = mark.promised_attr && mark.delegated_made && stamp.era == cache.era;
+        let is_delegated =
+            mark.promised_attr && mark.delegated_made && cache.are_current(stamp, change.ino);
         if change.is_new_directory && !is_delegated {
             cache.drop_inode(change.ino, now, &mut stale);
         }

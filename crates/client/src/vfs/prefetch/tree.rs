@@ -40,6 +40,8 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 pub(super) struct TreeWalk {
     last_active: BootTime,
     last_missed: Option<Ino>,
+    /// A program has entered an uncached directory since the last selection.
+    has_missed: bool,
     descents: u32,
     last_recalled: Option<Ino>,
     recalls: u32,
@@ -76,6 +78,7 @@ impl TreeWalk {
         if self.last_missed.replace(dir) == Some(dir) {
             return;
         }
+        self.has_missed = true;
         let siblings = siblings();
         self.descents = if siblings.is_some() { self.descents.saturating_add(1) } else { 0 };
         self.offer(&siblings.unwrap_or_default());
@@ -156,14 +159,21 @@ impl TreeWalk {
     }
 
     /// Selects directories to list now, while `running` listings are in flight. `entries` returns
-    /// the size of a directory that can be prefetched; other candidates are dropped.
+    /// the size of a directory that can be prefetched; other candidates are dropped. Beyond
+    /// `unused_max` entries ahead of the program, the cache would evict them before their use.
     pub(super) fn select(
         &mut self,
         running: usize,
+        unused_max: u64,
         entries: impl Fn(Ino) -> Option<u64>,
     ) -> Vec<Ino> {
         let (mut chosen, mut postponed) = (Vec::new(), Vec::new());
+        if std::mem::take(&mut self.has_missed) && self.unused_cost >= unused_max {
+            // The program needs other directories than those ahead of it.
+            (self.unused, self.unused_cost) = Default::default();
+        }
         while self.descents >= DESCENTS_MIN
+            && self.unused_cost < unused_max
             && running + chosen.len() < CONCURRENCY_MAX
             && postponed.len() < POSTPONED_MAX
         {
@@ -249,7 +259,7 @@ mod tests {
         fn select(&mut self) {
             let is_new = |dir: &Ino| !self.cached.contains(dir) && !self.in_flight.contains(dir);
             let size = |dir| Some(dir).filter(is_new).map(entries);
-            for dir in self.walk.select(self.in_flight.len(), size) {
+            for dir in self.walk.select(self.in_flight.len(), u64::MAX, size) {
                 assert!(self.prefetched.insert(dir) && !self.used.contains(&dir), "{dir} twice");
                 self.in_flight.push(dir);
             }
@@ -328,12 +338,25 @@ mod tests {
         let credit = model.walk.credit;
         let mut recall = |dir| {
             model.walk.recalled(Ino(dir));
-            model.walk.select(0, |dir| Some(entries(dir)))
+            model.walk.select(0, u64::MAX, |dir| Some(entries(dir)))
         };
         assert_eq!([recall(10), recall(10)], [[]; 2]);
         let again = recall(11);
         assert!(again.contains(&Ino(12)) && !again.contains(&Ino(11)), "{again:?}");
         assert_eq!(model.walk.credit, credit);
+    }
+
+    #[test]
+    fn walk_stays_as_close_to_the_program_as_the_cache_requires() {
+        let (mut walk, now) = (TreeWalk::default(), BootTime::default());
+        let ahead = |walk: &mut TreeWalk| walk.select(0, 100, |_| Some(48));
+        walk.listed(now, ROOT, 1000, &[]);
+        [8, 9].into_iter().for_each(|dir| walk.missed(now, Ino(dir), || Some(subdirs(ROOT))));
+        assert_eq!([ahead(&mut walk).len(), ahead(&mut walk).len()], [2, 0]);
+        walk.used(now, Ino(10), u64::MAX, Vec::new);
+        assert_eq!(ahead(&mut walk), [Ino(12)]);
+        walk.missed(now, Ino(100), || Some(subdirs(Ino(10))));
+        assert_eq!(ahead(&mut walk), [Ino(100), Ino(101)], "skipped listings do not block others");
     }
 
     #[test]
@@ -351,9 +374,12 @@ mod tests {
         let (mut walk, now) = (TreeWalk::default(), BootTime::default());
         walk.listed(now, ROOT, 498, &[]);
         [10, 11].into_iter().for_each(|dir| walk.missed(now, Ino(dir), || Some(subdirs(ROOT))));
-        assert_eq!(walk.select(0, |_| Some(998)), [Ino(10)]);
+        assert_eq!(walk.select(0, u64::MAX, |_| Some(998)), [Ino(10)]);
         walk.used(now, Ino(10), 32, Vec::new);
         assert_eq!((walk.credit, walk.unused_cost, walk.is_unused(Ino(10))), (96, 968, true));
-        assert_eq!(walk.select(0, |dir| Some(if dir == Ino(13) { 90 } else { 998 })), [Ino(13)]);
+        assert_eq!(
+            walk.select(0, u64::MAX, |dir| Some(if dir == Ino(13) { 90 } else { 998 })),
+            [Ino(13)]
+        );
     }
 }
