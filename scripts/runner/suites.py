@@ -167,6 +167,7 @@ SUITES = [
     Suite("mistakes", LONG, "all cells of the matrices of mistakes, outages and partial failures"),
     Suite("upgrade", LONG, "upgrades from the earlier releases"),
     Suite("limits", LONG, "a release server with the most sessions, leases and persistent locks"),
+    Suite("large", LONG, "real programs on a million files, and for an hour on one connection"),
     Suite("planted", LONG, "the simulator finds every planted fault"),
     Suite("guest", LONG, "the package, its systemd units and a reboot in an emulated Debian 12"),
     Suite("conformance", LONG, "third-party suites and our largest tests, against a local disk"),

@@ -18,6 +18,7 @@ mod history;
 mod hosts;
 mod install;
 mod kills;
+mod large;
 mod leases;
 mod libraries;
 mod locks;

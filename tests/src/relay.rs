@@ -1,9 +1,15 @@
 //! A TCP relay whose connections a test can silence, like a proxy that has lost its server side.
 
+use crate::wait;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+const BUFFER_BYTES: usize = 1 << 16;
+/// Reads that a delayed connection holds in each direction, before it stops reading.
+const DELAYED_MAX: usize = 1024;
 
 /// Forwards connections until the process ends.
 pub struct Relay {
@@ -22,6 +28,11 @@ struct Counts {
 impl Relay {
     /// Listens on a free loopback port, and forwards to `target`.
     pub fn to(target: SocketAddr) -> Relay {
+        Relay::delayed(target, Duration::ZERO)
+    }
+
+    /// The same, with a latency in each direction.
+    pub fn delayed(target: SocketAddr, one_way: Duration) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").expect("cannot listen");
         let (address, target) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(target)));
         let relay = Relay { address, target: target.clone(), counts: Arc::default() };
@@ -34,7 +45,7 @@ impl Relay {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
                     let counts = counts.clone();
                     let is_silent = move || number < counts.silent_below.load(Ordering::SeqCst);
-                    std::thread::spawn(move || forward(from, to, is_silent));
+                    std::thread::spawn(move || forward(delay(from, one_way), to, is_silent));
                 }
             }
         });
@@ -46,10 +57,14 @@ impl Relay {
         self.address
     }
 
+    /// The number of connections so far.
+    pub fn accepted(&self) -> u64 {
+        self.counts.accepted.load(Ordering::SeqCst)
+    }
+
     /// Silences the open connections. New ones work.
     pub fn silence(&self) {
-        let accepted = self.counts.accepted.load(Ordering::SeqCst);
-        self.counts.silent_below.store(accepted, Ordering::SeqCst);
+        self.counts.silent_below.store(self.accepted(), Ordering::SeqCst);
     }
 
     /// Silences the open connections, and forwards new ones to `target`.
@@ -64,12 +79,29 @@ impl Relay {
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, is_silent: impl Fn() -> bool) {
-    let mut buffer = vec![0; 1 << 16];
+/// The data of a connection until its end, each piece `time` after its arrival.
+fn delay(mut from: TcpStream, time: Duration) -> Box<dyn Iterator<Item = Vec<u8>>> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut pieces = std::iter::from_fn(move || {
+        let len = from.read(&mut buffer).ok().filter(|len| *len > 0)?;
+        Some(buffer[..len].to_vec())
+    });
+    if time.is_zero() {
+        return Box::new(pieces);
+    }
+    let (send, arrived) = mpsc::sync_channel(DELAYED_MAX);
+    std::thread::spawn(move || pieces.all(|piece| send.send((Instant::now(), piece)).is_ok()));
+    Box::new(arrived.into_iter().map(move |(at, piece)| {
+        wait::pause(time.saturating_sub(at.elapsed()));
+        piece
+    }))
+}
+
+fn forward(from: impl Iterator<Item = Vec<u8>>, mut to: TcpStream, is_silent: impl Fn() -> bool) {
     // Each of these fails only if the other side has closed its connection.
     let _ = to.set_nodelay(true);
-    while let Ok(len @ 1..) = from.read(&mut buffer) {
-        if !is_silent() && to.write_all(&buffer[..len]).is_err() {
+    for piece in from {
+        if !is_silent() && to.write_all(&piece).is_err() {
             break;
         }
     }
