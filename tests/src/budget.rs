@@ -25,7 +25,11 @@ pub type Calls = BTreeMap<String, u64>;
 
 /// Returns all calls since the server started, excluding background calls.
 pub fn calls(server: &Server) -> Calls {
-    let text = server.metrics();
+    parse(&server.metrics())
+}
+
+/// The same, from the text of a server's metrics.
+pub fn parse(text: &str) -> Calls {
     let lines = text.lines().filter_map(|line| line.strip_prefix("dfs_rpc_total{op=\""));
     let counts = lines.filter_map(|line| {
         let (op, count) = line.split_once("\"} ")?;

@@ -301,12 +301,17 @@ impl Server {
 
     /// The same, for a standby, which closes the port for a moment when it takes over.
     pub fn try_metrics(&self) -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(self.spec.metrics)?;
-        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).map(|_| text)
+        scrape(self.spec.metrics)
     }
+}
+
+/// Reads the metrics at an address.
+pub fn scrape(address: SocketAddr) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text).map(|_| text)
 }
 
 impl Drop for Server {

@@ -113,11 +113,21 @@ impl Cluster {
 
     /// Mounts at `NAME` with a cache of `cache_mib` MiB in `cache-NAME`. Returns the mount point.
     pub fn mount(&mut self, name: &str, cache_mib: u64) -> Result<PathBuf, Failure> {
+        self.mount_through(self.address, name, cache_mib)
+    }
+
+    /// The same, through a relay at `address`.
+    pub fn mount_through(
+        &mut self,
+        address: SocketAddr,
+        name: &str,
+        cache_mib: u64,
+    ) -> Result<PathBuf, Failure> {
         let point = self.dir.join(name);
         std::fs::create_dir_all(&point)?;
         let options = format!("cache={},cache_size={cache_mib}m", self.cache(name).display());
         let mut command = Command::new(self.bin.join("dfs-fuse"));
-        command.arg(self.address.to_string()).arg(&point).args(["-o", &options]);
+        command.arg(address.to_string()).arg(&point).args(["-o", &options]);
         self.mounts.push(name.to_owned());
         crate::run::command(&mut command).map_err(|e| format!("mount {name}: {e}"))?;
         Ok(point)
@@ -125,14 +135,19 @@ impl Cluster {
 
     /// Unmounts, waits until everything is saved, and removes the cache.
     pub fn unmount(&mut self, name: &str) -> Result<(), Failure> {
+        self.unmount_keeping_cache(name)?;
+        Ok(std::fs::remove_dir_all(self.cache(name))?)
+    }
+
+    /// Unmounts, and waits until everything is saved.
+    pub fn unmount_keeping_cache(&mut self, name: &str) -> Result<(), Failure> {
         self.mounts.retain(|mounted| mounted != name);
         crate::run::command(Command::new("umount").arg(self.dir.join(name)))
             .map_err(|e| format!("umount {name}: {e}"))?;
         let lock = File::open(self.cache(name).join("dfs-fuse.lock"))?;
         until(SAVE_WITHIN, "daemon exit", || {
             flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok()
-        })?;
-        Ok(std::fs::remove_dir_all(self.cache(name))?)
+        })
     }
 
     /// Returns the cache directory of a mount.

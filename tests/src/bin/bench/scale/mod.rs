@@ -17,6 +17,7 @@ mod report;
 mod rows;
 mod sessions;
 mod sparse;
+mod tree;
 mod writers;
 
 use cluster::Cluster;
@@ -33,6 +34,7 @@ type Part = fn(&mut Bench) -> Result<(), Failure>;
 const PARTS: &[(&str, Part)] = &[
     ("namespace", namespace::namespace),
     ("directory", directory::directory),
+    ("tree", tree::tree),
     ("sessions", sessions::sessions),
     ("cache", cache::cache),
     ("sparse", sparse::sparse),
