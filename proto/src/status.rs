@@ -2,19 +2,21 @@
 
 use crate::v1::Unread;
 use dfs_core::{Code, FsError};
+use std::error::Error;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
-/// Converts a transport failure to an error.
+/// Converts a status to an error. Every failure of a connection or a stream is `Unavailable`,
+/// whichever gRPC code its HTTP/2 error maps to.
 pub fn to_error(status: &Status) -> FsError {
-    if status.code() == tonic::Code::PermissionDenied {
+    // Only a status that the local transport has created has a source.
+    if status.code() == tonic::Code::PermissionDenied && status.source().is_none() {
         // The server's message tells the user what to do, so it gets no prefix.
         return FsError::new(Code::NotPermitted, status.message());
     }
     let code = match status.code() {
         tonic::Code::InvalidArgument | tonic::Code::OutOfRange => Code::Invalid,
         tonic::Code::Unimplemented => Code::TooOld,
-        tonic::Code::ResourceExhausted => Code::Io,
         tonic::Code::DataLoss => Code::BadChecksum,
         _ => Code::Unavailable,
     };

@@ -56,8 +56,9 @@ pub const UNAUTHENTICATED_MESSAGE_MAX: usize = 64 * 1024;
 pub const CALLS_PER_CONNECTION: u32 = 256;
 /// Bytes in flight of one call (HTTP/2 flow control).
 pub const STREAM_WINDOW: u32 = 1 << 20;
-/// Bytes in flight across all calls of a connection.
-pub const CONNECTION_WINDOW: u32 = 2 << 20;
+/// The same across all calls of a connection. It covers every call, because a listing that is not
+/// read keeps its whole window.
+pub const CONNECTION_WINDOW: u32 = CALLS_PER_CONNECTION * STREAM_WINDOW;
 /// Bytes in flight of one call to a server: a stripe with its framing takes one round trip.
 pub const SERVER_STREAM_WINDOW: u32 = STRIPE_UNIT as u32 + (64 << 10);
 /// The same across all calls. It covers every call, because an upload that waits for a lock keeps

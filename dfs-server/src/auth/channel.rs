@@ -1,7 +1,7 @@
 //! TLS connections to other servers of a cluster.
 
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::link::{Link, MonitoredStream, PING_TIMEOUT_DISABLED, Route};
+use dfs_proto::link::{Link, MonitoredStream, Route, monitored_endpoint};
 use dfs_proto::v1::auth_client::AuthClient;
 use dfs_tls::{Connector, Invitation};
 use futures_util::future::select_ok;
@@ -41,7 +41,7 @@ pub(crate) fn route(
     silence: Duration,
 ) -> Route {
     let (link, connector, address) = (Link::default(), connector.cloned(), address.to_owned());
-    let (endpoint, shared) = (endpoint.keep_alive_timeout(PING_TIMEOUT_DISABLED), link.clone());
+    let (endpoint, shared) = (monitored_endpoint(endpoint), link.clone());
     let channel = endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
         let (link, connector, address) = (shared.clone(), connector.clone(), address.clone());
         async move {

@@ -4,6 +4,7 @@ mod cancelled;
 mod care;
 mod cluster;
 mod conditional;
+mod connection_limits;
 mod delegations;
 mod errors;
 mod fuzz;

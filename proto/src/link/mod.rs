@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 /// Fewer bytes are pings and window updates, not a transfer.
 pub(crate) const PROGRESS_MIN: u64 = 512;
@@ -88,6 +88,13 @@ impl Link {
     fn socket(&self) -> MutexGuard<'_, Option<RawFd>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Adds the settings of every client connection over a [`MonitoredStream`]
+/// (`docs/internals/design/connection-limits.md`).
+pub fn monitored_endpoint(endpoint: Endpoint) -> Endpoint {
+    // A late reply to a cancelled call counts as a stream error, and the count never decreases.
+    endpoint.http2_max_local_error_reset_streams(None).keep_alive_timeout(PING_TIMEOUT_DISABLED)
 }
 
 /// Waits until the server at the other end of a new connection sends anything. The host of a frozen

@@ -228,8 +228,13 @@ impl Rpc {
             _ => (INTERRUPTIBLE_AFTER, Some(READ)),
         };
         let (patient, begun) = (patient.min(grace), Instant::now());
-        let bulk = is_bulk(&request).then(|| Box::new(self.channels.bulk()));
-        let channels = bulk.as_deref().unwrap_or(&self.channels);
+        let other = match Q::VERB {
+            Verb::Acquire | Verb::Rescue | Verb::Lock => {
+                Some(Box::new(self.channels.for_long_call()?))
+            }
+            _ => is_bulk(&request).then(|| Box::new(self.channels.bulk())),
+        };
+        let channels = other.as_deref().unwrap_or(&self.channels);
         let send = request.send(channels);
         tokio::pin!(send);
         if !patient.is_zero()

@@ -3,7 +3,7 @@
 use super::Rpc;
 use super::attempts::Attempts;
 use crate::interrupt;
-use crate::transport::Verb;
+use crate::transport::{Channels, Verb};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::Reply;
@@ -22,7 +22,8 @@ pub struct Pages {
     prefetch: bool,
     /// The last cookie received.
     cookie: u64,
-    stream: Option<tonic::Streaming<v1::ReadDirRep>>,
+    /// The open call and its connection.
+    stream: Option<(tonic::Streaming<v1::ReadDirRep>, Box<Channels>)>,
     ended: bool,
 }
 
@@ -81,7 +82,6 @@ impl Pages {
 
     async fn page(&mut self) -> Result<Result<v1::ReadDirRep, FsError>> {
         let late = || FsError::new(Code::Unavailable, "directory listing timed out");
-        let link = self.rpc.channels.link().clone();
         let begun = std::time::Instant::now();
         if self.stream.is_none() {
             let identity = self.rpc.session.identity();
@@ -93,15 +93,16 @@ impl Pages {
                 prefetch: self.prefetch,
             };
             self.rpc.metrics.sent(Verb::ReadDir);
-            let mut meta = self.rpc.channels.meta();
+            let channels = Box::new(self.rpc.channels.for_long_call()?);
+            let (mut meta, link) = (channels.meta(), channels.link().clone());
             match interrupt::wait(link.timeout(PAGE, Box::pin(meta.read_dir(request)))).await? {
                 Err(_) => return Ok(Err(late())),
                 Ok(Err(s)) => return Ok(Err(status::to_error(&s))),
-                Ok(Ok(stream)) => self.stream = Some(stream.into_inner()),
+                Ok(Ok(stream)) => self.stream = Some((stream.into_inner(), channels)),
             }
         }
-        let stream = self.stream.as_mut().expect("it was just opened");
-        Ok(match interrupt::wait(link.timeout(PAGE, stream.message())).await? {
+        let (stream, channels) = self.stream.as_mut().expect("it was just opened");
+        Ok(match interrupt::wait(channels.link().timeout(PAGE, stream.message())).await? {
             Err(_) => Err(late()),
             Ok(Err(s)) => Err(status::to_error(&s)),
             Ok(Ok(Some(page))) => {

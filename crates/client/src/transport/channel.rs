@@ -1,7 +1,8 @@
 //! The connections to the server. There are three, so that bulk data delays neither metadata nor
-//! renewals, plus that of [`Direct`](super::direct::Direct).
+//! renewals, plus that of [`Direct`](super::direct::Direct) and those of [`LongCallRoutes`].
 
 use super::connector::{Opened, open, open_store};
+use super::long_calls::LongCallRoutes;
 use super::lookup::has_failover;
 use super::stream::CallStream;
 use super::written::{CountingStream, WriteCounter};
@@ -9,13 +10,14 @@ use crate::config::Address;
 use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::window::{COST_MAX, MEMORY_MAX};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::link::{Link, MonitoredStream, PING_TIMEOUT_DISABLED, Route};
+use dfs_proto::link::{Link, MonitoredStream, Route, monitored_endpoint};
 use dfs_proto::v1::calls_client::CallsClient;
 use dfs_proto::v1::coherence_client::CoherenceClient;
 use dfs_proto::v1::meta_client::MetaClient;
 use dfs_proto::v1::session_client::SessionClient;
 use hyper_util::rt::TokioIo;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -51,6 +53,17 @@ pub struct Channels {
     metadata: Route,
     data: Route,
     calls: Option<CallStream>,
+    overflow: Arc<Overflow>,
+    /// Counts a long call on the connection in `metadata`.
+    _reservation: Option<Arc<Route>>,
+}
+
+/// The state for opening further metadata connections.
+#[derive(Debug)]
+struct Overflow {
+    server: Address,
+    runtime: Handle,
+    routes: LongCallRoutes,
 }
 
 impl Channels {
@@ -58,7 +71,10 @@ impl Channels {
     pub fn new(server: &Address) -> Result<Channels> {
         let metadata = connect(server, Purpose::Metadata)?;
         let calls = Some(call_stream(metadata.channel.clone(), Handle::current()));
-        Ok(Channels { metadata, data: connect(server, Purpose::Data)?, calls })
+        let (data, routes) =
+            (connect(server, Purpose::Data)?, LongCallRoutes::new(metadata.clone()));
+        let overflow = Overflow { server: server.clone(), runtime: Handle::current(), routes };
+        Ok(Channels { metadata, data, calls, overflow: Arc::new(overflow), _reservation: None })
     }
 
     /// The stream that small calls share, if the server has it.
@@ -68,7 +84,22 @@ impl Channels {
 
     /// The same services over the data connection, for a request that would delay the others.
     pub(crate) fn bulk(&self) -> Channels {
-        Channels { metadata: self.data(), data: self.data(), calls: None }
+        self.over(self.data(), None)
+    }
+
+    /// The same services for one call that can stay open for long, until the result is dropped.
+    pub(crate) fn for_long_call(&self) -> Result<Channels> {
+        let Overflow { server, runtime, routes } = &*self.overflow;
+        let route = routes.reserve(|| {
+            let _context = runtime.enter();
+            connect(server, Purpose::Metadata)
+        })?;
+        Ok(self.over(Route::clone(&route), Some(route)))
+    }
+
+    fn over(&self, metadata: Route, reservation: Option<Arc<Route>>) -> Channels {
+        let (data, overflow) = (self.data(), self.overflow.clone());
+        Channels { metadata, data, calls: None, overflow, _reservation: reservation }
     }
 
     /// The namespace service.
@@ -130,7 +161,7 @@ pub async fn connect_now(
             )))
         }
     });
-    endpoint.keep_alive_timeout(PING_TIMEOUT_DISABLED).connect_with_connector(connector).await
+    monitored_endpoint(endpoint).connect_with_connector(connector).await
 }
 
 /// The session service on a connection of its own, opened when first used.
@@ -210,12 +241,11 @@ fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
         Address::Tcp(hosts) if has_failover(hosts) => PING_EVERY_WITH_FAILOVER,
         _ => PING_EVERY,
     };
-    let endpoint = endpoint
+    let endpoint = monitored_endpoint(endpoint)
         .tcp_nodelay(true)
         .connect_timeout(OPEN_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_timeout(PING_TIMEOUT_DISABLED);
+        .initial_connection_window_size(CONNECTION_WINDOW);
     Ok(match purpose {
         Purpose::Control => endpoint.http2_keep_alive_interval(ping).keep_alive_while_idle(true),
         Purpose::Metadata => endpoint.http2_keep_alive_interval(ping),

@@ -6,6 +6,7 @@ mod certificates;
 mod channel;
 mod connector;
 pub(crate) mod direct;
+mod long_calls;
 mod lookup;
 mod stream;
 mod verbs;

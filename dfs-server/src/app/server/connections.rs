@@ -33,6 +33,9 @@ use tonic::transport::Server;
 
 /// The HTTP/2 frame size: large enough for bulk data, small enough to interleave small calls.
 const FRAME: u32 = 256 << 10;
+/// Calls that may be cancelled before the server has started them; more close the connection as a
+/// flood. A busy server reads a client's calls and their cancellations at the same time.
+const CANCELLED_CALLS_MAX: usize = 4 * CALLS_PER_CONNECTION as usize;
 /// Connections that wait to be served.
 const QUEUE: usize = 16;
 /// The pause after a failed accept.
@@ -45,6 +48,7 @@ pub fn grpc() -> Server {
         .initial_connection_window_size(SERVER_CONNECTION_WINDOW)
         .max_frame_size(FRAME)
         .max_concurrent_streams(CALLS_PER_CONNECTION)
+        .http2_max_pending_accept_reset_streams(Some(CANCELLED_CALLS_MAX))
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(PING_TIMEOUT_DISABLED))
 }

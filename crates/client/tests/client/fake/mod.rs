@@ -7,6 +7,7 @@ mod stream;
 use dfs_client::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use dfs_client::kernel::{KernelCache, StaleEntry};
 use dfs_client::vfs::Vfs;
+use dfs_core::limits::CALLS_PER_CONNECTION;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino};
 use dfs_proto::v1;
@@ -238,6 +239,7 @@ impl Fake {
 
     fn services(&self) -> Router {
         Server::builder()
+            .max_concurrent_streams(CALLS_PER_CONNECTION)
             .add_service(SessionServer::new(self.clone()))
             .add_service(MetaServer::new(self.clone()))
             .add_service(CallsServer::new(stream::Stream(self.clone())))
