@@ -204,7 +204,8 @@ impl Services {
         }
         self.server.traffic.session(caller.sid).written(data.len() as u64);
         let data = (data, req.tell);
-        let applied = self.paths.write_range(caller, ino_from(req.ino), req.off, data).await?;
+        let applied = self.paths.write_range(caller, ino_from(req.ino), req.off, data).await;
+        let applied = applied.map_err(|error| self.retry_if_outage(error))?;
         Ok(commit_rep(&applied, self.server.mutator.has_ample_space()))
     }
 

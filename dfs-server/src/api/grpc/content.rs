@@ -11,12 +11,15 @@ use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::{ino_from, object_from};
 use dfs_proto::v1::file_store_server::FileStore;
 use dfs_proto::v1::*;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Chunks that may wait for the disk or for the network.
 const QUEUE: usize = 4;
+/// The pause before a mount repeats a write that did not reach the file stores.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Services {
     /// Receives an object. A separate thread writes to disk while further chunks arrive.
@@ -52,8 +55,19 @@ impl Services {
             chunk = next(&mut stream).await?;
         }
         drop(tx);
-        disk.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))??;
-        Ok(CreateObjectRep::default())
+        let written = disk.await;
+        let written =
+            written.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?;
+        written.map(|()| CreateObjectRep::default()).map_err(|error| self.retry_if_outage(error))
+    }
+
+    /// Makes a mount repeat a write for which too few file stores were reachable. `Unavailable`
+    /// has no wire form, so the mount would get `Io`.
+    pub(super) fn retry_if_outage(&self, error: FsError) -> FsError {
+        match error.code == Code::Unavailable && !self.server.objects.are_stores_full() {
+            true => FsError::new(Code::Retry(RETRY_DELAY), error.message),
+            false => error,
+        }
     }
 
     /// Sends a part of an object in chunks.

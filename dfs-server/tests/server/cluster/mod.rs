@@ -3,6 +3,7 @@
 pub mod direct;
 mod gossip;
 mod growth;
+mod relay;
 pub mod site;
 
 use dfs_core::Code;
