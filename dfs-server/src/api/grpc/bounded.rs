@@ -94,7 +94,8 @@ impl Reader {
                 self.chunks.next().await
             };
             let Some(chunk) = chunk else { return Ok(None) };
-            self.rest = chunk.map_err(axum::Error::into_inner)?;
+            // The decoder would report the status of a cancelled request as its regular end.
+            self.rest = chunk.map_err(|error| status::ended(&error.to_string()))?;
         }
         let (used, announced) =
             self.counter.scan(&self.rest).map_err(|error| status::malformed(&error))?;
@@ -102,5 +103,25 @@ impl Reader {
             self.is_large = reservation.begin_message(len).await;
         }
         Ok(Some(self.rest.split_to(used)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn regression_cancelled_request_does_not_end_like_a_complete_one() {
+        let cancelled = futures_util::stream::iter([Err::<Bytes, _>(tonic::Status::cancelled(""))]);
+        let mut reader = Reader {
+            chunks: axum::body::Body::from_stream(cancelled).into_data_stream(),
+            rest: Bytes::new(),
+            counter: Counter::new(FieldLimit::REQUEST),
+            reservation: None,
+            is_large: false,
+            link: None,
+        };
+        let status = tonic::Status::from_error(reader.next().await.unwrap_err());
+        assert_eq!(status.code(), tonic::Code::Unavailable);
     }
 }
