@@ -209,3 +209,15 @@ fn closed_pipe_ends_the_command_quietly() {
     let output = run(&mut world.shell(script));
     assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("\n", "ended with 0\n"));
 }
+
+#[test]
+fn regression_read_only_calls_continue_after_a_lost_connection() {
+    let (world, names) = (World::new(), Vec::from_iter((0..40).map(|n| format!("d{n}"))).join(" "));
+    world.ok(&format!("mkdir {names}"));
+    let link = Link::to(&world);
+    let command = format!("stat {names} {}", link.option);
+    let shown = world.ok(&command);
+    link.until_closed();
+    link.limit(link.take().iter().sum::<u64>() / 2, u64::MAX);
+    assert_eq!(world.ok(&command), shown);
+}

@@ -1,6 +1,6 @@
 //! The channel to a server, and the credentials that its requests carry.
 
-use super::retries::with_grace_retries;
+use super::retries::{with_grace_retries, with_read_retries};
 use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -33,6 +33,15 @@ impl Connection {
     ) -> Result<R> {
         with_grace_retries(|| async { decode(send(&mut self.paths(), request.clone()).await) })
             .await
+    }
+
+    /// Like [`call`](Connection::call) for a read-only call, which survives a lost connection.
+    pub async fn read<Q: Clone, R: Reply>(
+        &self,
+        request: &Q,
+        send: impl AsyncFn(&mut PathsClient<Channel>, Q) -> Result<Response<R>, Status>,
+    ) -> Result<R> {
+        with_read_retries(|| async { decode(send(&mut self.paths(), request.clone()).await) }).await
     }
 }
 

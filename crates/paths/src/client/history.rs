@@ -1,7 +1,7 @@
 //! The calls of the services `History` and `Quotas`.
 
 use super::connection::{Connection, decode};
-use super::with_grace_retries;
+use super::{with_grace_retries, with_read_retries};
 use crate::failure::Failure;
 use crate::text;
 use dfs_core::limits::MESSAGE_MAX;
@@ -29,7 +29,7 @@ pub fn failure(error: FsError) -> Failure {
 
 /// Defines methods that send a request as this user.
 macro_rules! calls {
-    ($($name:ident = $service:ident::$method:ident($request:ty) -> $reply:ty;)*) => {
+    ($($name:ident = $service:ident::$method:ident($request:ty) -> $reply:ty, $retries:ident;)*) => {
         impl History<'_> {
             $(
                 #[doc = concat!("Calls `", stringify!($method), "` for this user.")]
@@ -37,7 +37,7 @@ macro_rules! calls {
                     request.user = self.connection.user();
                     let channel = self.connection.channel.clone();
                     let service = $service::new(channel).max_decoding_message_size(MESSAGE_MAX);
-                    with_grace_retries(|| async {
+                    $retries(|| async {
                         decode(service.clone().$method(request.clone()).await)
                     })
                     .await
@@ -48,17 +48,17 @@ macro_rules! calls {
 }
 
 calls! {
-    status = HistoryClient::status(HistoryStatusReq) -> HistoryStatusRep;
-    configure = HistoryClient::configure(ConfigureHistoryReq) -> HistoryStatusRep;
-    create_snapshot = HistoryClient::create_snapshot(SnapshotReq) -> SnapshotsRep;
-    delete_snapshot = HistoryClient::delete_snapshot(SnapshotReq) -> SnapshotsRep;
-    list_snapshots = HistoryClient::list_snapshots(SnapshotReq) -> SnapshotsRep;
-    schedule = HistoryClient::schedule(ScheduleReq) -> SnapshotsRep;
-    versions = HistoryClient::versions(VersionsReq) -> VersionsRep;
-    restore = HistoryClient::restore(RestoreReq) -> RestoreRep;
-    list_trash = HistoryClient::list_trash(TrashReq) -> TrashRep;
-    purge = HistoryClient::purge(PurgeReq) -> PurgeRep;
-    usage = QuotasClient::usage(UsageReq) -> UsageRep;
-    set_quota = QuotasClient::set(SetQuotaReq) -> QuotasRep;
-    list_quotas = QuotasClient::list(QuotasReq) -> QuotasRep;
+    status = HistoryClient::status(HistoryStatusReq) -> HistoryStatusRep, with_read_retries;
+    configure = HistoryClient::configure(ConfigureHistoryReq) -> HistoryStatusRep, with_grace_retries;
+    create_snapshot = HistoryClient::create_snapshot(SnapshotReq) -> SnapshotsRep, with_grace_retries;
+    delete_snapshot = HistoryClient::delete_snapshot(SnapshotReq) -> SnapshotsRep, with_grace_retries;
+    list_snapshots = HistoryClient::list_snapshots(SnapshotReq) -> SnapshotsRep, with_read_retries;
+    schedule = HistoryClient::schedule(ScheduleReq) -> SnapshotsRep, with_grace_retries;
+    versions = HistoryClient::versions(VersionsReq) -> VersionsRep, with_read_retries;
+    restore = HistoryClient::restore(RestoreReq) -> RestoreRep, with_grace_retries;
+    list_trash = HistoryClient::list_trash(TrashReq) -> TrashRep, with_read_retries;
+    purge = HistoryClient::purge(PurgeReq) -> PurgeRep, with_grace_retries;
+    usage = QuotasClient::usage(UsageReq) -> UsageRep, with_read_retries;
+    set_quota = QuotasClient::set(SetQuotaReq) -> QuotasRep, with_grace_retries;
+    list_quotas = QuotasClient::list(QuotasReq) -> QuotasRep, with_read_retries;
 }

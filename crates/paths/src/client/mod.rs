@@ -39,6 +39,7 @@ use dfs_core::{Code, FsError, Ino};
 use dfs_proto::convert;
 use dfs_proto::v1::paths_client::PathsClient;
 use dfs_proto::v1::*;
+use retries::{REPLY_TIMEOUT, with_read_retries};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -50,8 +51,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle time after which a keep-alive ping is sent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// The connection fails after this long without a reply or progress.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow control windows in bytes: per file, and for the whole connection.
 const STREAM_WINDOW: u32 = COST_MAX as u32;
 const CONNECTION_WINDOW: u32 = MEMORY_MAX as u32;
@@ -210,13 +209,13 @@ impl Client {
     pub async fn names(&self, inos: Vec<Ino>) -> dfs_core::Result<Vec<Entry>> {
         let file_ids = inos.into_iter().map(|ino| ino.0).collect();
         let request = NamesReq { user: self.connection.user(), file_ids };
-        let reply = self.connection.call(&request, PathsClient::names);
+        let reply = self.connection.read(&request, PathsClient::names);
         reply.await?.nodes.into_iter().map(|node| entry_of(Some(node))).collect()
     }
 
     async fn node(&self, place: Place) -> dfs_core::Result<Entry> {
         let request = StatReq { user: self.connection.user(), place: Some(place) };
-        entry_of(self.connection.call(&request, PathsClient::stat).await?.node)
+        entry_of(self.connection.read(&request, PathsClient::stat).await?.node)
     }
 
     /// Lists a directory page by page.
@@ -294,7 +293,7 @@ impl Pages {
     pub async fn next(&mut self) -> Result<Option<Page>> {
         let Some(request) = self.request.take() else { return Ok(None) };
         let ListRep { nodes, closed, next, .. } =
-            self.connection.call(&request, PathsClient::list).await.about(&self.dir)?;
+            self.connection.read(&request, PathsClient::list).await.about(&self.dir)?;
         let (shown, hidden): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.attr.is_some());
         let entries = shown.into_iter().map(|node| entry_of(Some(node)).about(&self.dir));

@@ -42,7 +42,8 @@ impl Client {
         checkpoint: bool,
     ) -> Result<Option<(Identity, Option<u64>)>> {
         let request = HistoryReq { start, checkpoint };
-        match self.connection.call(&request, PathsClient::history).await {
+        // A second checkpoint is harmless.
+        match self.connection.read(&request, PathsClient::history).await {
             Ok(reply) => {
                 let last = Some(reply.last_seq).filter(|seq| *seq != 0);
                 Ok(convert::identity_from(reply.identity).map(|identity| (identity, last)))
@@ -56,7 +57,7 @@ impl Client {
     pub async fn can_list(&self, dir: &TreePath) -> Result<bool> {
         let (user, place) = (self.connection.user(), Some(dir.place()));
         let request = ListReq { user, place, limit: 1, ..ListReq::default() };
-        match self.connection.call(&request, PathsClient::list).await {
+        match self.connection.read(&request, PathsClient::list).await {
             Ok(reply) => Ok(reply.nodes.iter().all(|node| node.attr.is_some())),
             Err(error) if error.code == Code::AccessDenied => Ok(false),
             Err(error) => Err(error),
@@ -206,8 +207,11 @@ impl Client {
     }
 
     async fn ask_xattrs(&self, request: UserXattrsReq) -> Result<Xattrs> {
-        let reply = self.connection.call(&request, PathsClient::user_xattrs);
-        let all = reply.await?.xattrs.into_iter();
+        let reply = match request.replace {
+            true => self.connection.call(&request, PathsClient::user_xattrs).await,
+            false => self.connection.read(&request, PathsClient::user_xattrs).await,
+        };
+        let all = reply?.xattrs.into_iter();
         Ok(all.map(|xattr| (xattr.name.into(), xattr.value.into())).collect())
     }
 

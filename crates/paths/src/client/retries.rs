@@ -1,4 +1,5 @@
-//! Retries of calls during the server's grace period, and of transfers after a lost connection.
+//! Retries of calls during the server's grace period, and of transfers and read-only calls after a
+//! lost connection. Changes have no operation ID, so they are not repeated after a lost reply.
 
 use dfs_client::backoff::Backoff;
 use dfs_core::limits::GRACE;
@@ -16,6 +17,12 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 const GRACE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), GRACE_MAX);
 /// Longest time after a server start until it accepts changes.
 const GRACE_MAX: Duration = GRACE.saturating_add(Duration::from_secs(5));
+
+/// How often a read-only call is repeated, and the pauses before that.
+const READ_RETRIES: u32 = 4;
+const READ_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
+/// The connection fails after this long without a reply or progress.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A transfer continues for as long as its attempts make progress.
 #[derive(Default)]
@@ -72,6 +79,25 @@ where
             }
             _ => return result,
         }
+    }
+}
+
+/// Like [`with_grace_retries`] for a read-only call, which is also repeated after a lost
+/// connection. A server that has timed out is not waited for again.
+pub(super) async fn with_read_retries<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
+where
+    F: Future<Output = dfs_core::Result<R>>,
+{
+    let mut retries = 0;
+    loop {
+        let began = Instant::now();
+        match with_grace_retries(&attempt).await {
+            Err(FsError { code: Code::Unavailable, .. })
+                if retries < READ_RETRIES && began.elapsed() < REPLY_TIMEOUT => {}
+            result => return result,
+        }
+        sleep(READ_BACKOFF.delay(retries)).await;
+        retries += 1;
     }
 }
 

@@ -3,7 +3,7 @@
 use super::Transfers;
 use super::piece::check;
 use crate::client::connection::decode;
-use crate::client::with_grace_retries;
+use crate::client::with_read_retries;
 use crate::path::TreePath;
 use bytes::Bytes;
 use dfs_core::attr::Attr;
@@ -31,7 +31,7 @@ impl Transfers {
     pub async fn fetch_files(&self, paths: &[TreePath], with_data: bool) -> Result<Results> {
         let places = paths.iter().map(TreePath::place).collect();
         let request = FetchFilesReq { user: self.connection.user(), places, with_data };
-        let files = with_grace_retries(|| async {
+        let files = with_read_retries(|| async {
             results(decode(self.service().fetch_files(request.clone()).await)?, paths.len())
         });
         let files = files.await?;

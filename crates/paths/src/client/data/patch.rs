@@ -9,7 +9,7 @@ use super::piece::reply;
 use super::stream::{Stream, changed};
 use super::task::Task;
 use crate::client::connection::body;
-use crate::client::{Entry, Piece, entry_of, with_grace_retries};
+use crate::client::{Entry, Piece, entry_of, with_read_retries};
 use crate::failure::joined;
 use crate::path::TreePath;
 use dfs_core::range::Range;
@@ -43,7 +43,7 @@ impl Transfers {
     /// The block digests of a file; `None` if the server does not compute them.
     pub async fn blocks(&self, path: &TreePath) -> Result<Option<Blocks>> {
         let request = DigestsReq { user: self.connection.user(), place: Some(path.place()) };
-        let blocks = with_grace_retries(|| async {
+        let blocks = with_read_retries(|| async {
             let mut replies = body(self.service().digests(request.clone()).await)?;
             let DigestsRep { node, block_bytes: block, .. } = reply(&mut replies).await?;
             let (entry, mut digests) = (entry_of(node)?, Vec::new());

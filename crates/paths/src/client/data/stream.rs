@@ -4,7 +4,7 @@ use super::Transfers;
 use super::direct::Download;
 use super::piece::{Piece, check, reply};
 use crate::client::connection::{Connection, body};
-use crate::client::{Entry, Retries, entry_of, with_grace_retries};
+use crate::client::{Entry, Retries, entry_of, with_grace_retries, with_read_retries};
 use crate::path::TreePath;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -62,7 +62,7 @@ impl Call {
 impl Stream {
     /// Starts a stream of the current version, and returns its attributes.
     pub(super) async fn whole(transfers: &Transfers, path: &TreePath) -> Result<(Entry, Stream)> {
-        let (node, call) = with_grace_retries(|| Call::start(transfers, path.place())).await?;
+        let (node, call) = with_read_retries(|| Call::start(transfers, path.place())).await?;
         let entry = entry_of(node)?;
         let stream = Stream::new(transfers, path.place(), Range::new(0, entry.attr.size));
         Ok((entry.clone(), Stream { version: Some(entry), call: Some(call), ..stream }))
