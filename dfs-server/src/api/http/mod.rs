@@ -171,9 +171,11 @@ impl Http {
             .method_not_allowed_fallback(async || {
                 refuse(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: see the Allow header")
             });
-        let (http, routes) = (self.clone(), router.clone());
-        let guard = guard::Guard { http, routes };
-        router.layer(from_fn_with_state(guard, guard::watch)).with_state(self)
+        let guard = guard::Guard { http: self.clone(), routes: router.clone() };
+        // The guard must precede routing. It routes a user's request itself, and a request that is
+        // routed twice has every path parameter twice.
+        let routed = Router::new().fallback_service(router.with_state(self));
+        routed.layer(from_fn_with_state(guard, guard::watch))
     }
 
     /// A router that serves only the metrics, at every path.

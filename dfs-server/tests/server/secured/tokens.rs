@@ -119,6 +119,24 @@ fn link_of_an_administrator_writes_files_and_administers_until_it_is_revoked() {
 }
 
 #[test]
+fn regression_routes_with_path_parameters_accept_the_link_of_an_administrator() {
+    run(async {
+        let site = Site::start().await;
+        let admin = Bearer::of(&site, &["console", "--admin"]);
+        let user = Bearer::of(&site, &["guest", "--as", "daemon"]);
+        for (status, line) in [
+            (204, "DELETE /v1/auth/members/guest"),
+            (404, "DELETE /v1/stores/host:1"),
+            (404, "PUT /v1/stores/host:1"),
+            (200, "HEAD /console/main.js"),
+        ] {
+            assert_eq!(admin.status(line, "").await, status, "{line}");
+        }
+        assert_eq!(user.status("GET /v1/list/", "").await, 401);
+    });
+}
+
+#[test]
 fn invitation_creates_a_home_directory_and_takes_over_none() {
     run(async {
         let site = Site::start().await;
