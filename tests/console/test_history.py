@@ -25,6 +25,22 @@ def test_trash_restores_and_purges(site: Site, console: Console) -> None:
     console.expect_text("The trash is empty")
 
 
+def test_empty_trash_names_the_users_that_it_affects(site: Site, console: Console) -> None:
+    site.start_with({"report": b"text"}, secured=True)
+    site.request("DELETE", "files/report")
+    for rights, files in [
+        ("--as=daemon", "All deleted files that you own"),
+        ("--admin", "The deleted files of all users"),
+    ]:
+        console.page.goto(f"{site.url}?token={site.new_token(rights)}")
+        console.follow("Trash")
+        console.click("Empty trash")
+        expect(console.dialog).to_contain_text(f"{files} at or below “/”")
+    expect(console.row("/report")).to_have_count(1)
+    console.submit("Delete permanently")
+    console.expect_text("The trash is empty")
+
+
 def test_version_is_restored_as_a_copy_and_in_place(site: Site, console: Console) -> None:
     site.start_with({"report.txt": b"draft"})
     site.request("POST", "snapshots/?name=first")

@@ -6,6 +6,7 @@ use super::url::{NoQuery, Query};
 use crate::paths::User;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use dfs_core::access::Privilege;
 use dfs_core::{Code, FsError, Result};
 use serde_json::json;
 use std::sync::Arc;
@@ -56,6 +57,7 @@ pub async fn describe(State(http): State<Http>, _: NoQuery) -> Answer {
         "uid": http.user.who.uid,
         "user": user,
         "admin": http.is_operator,
+        "privileged": http.user.who.may(Privilege::Override),
         "read_only": http.user.who.reach.read_only,
         "history": http.server.catalog.settings().is_ok(),
     })))

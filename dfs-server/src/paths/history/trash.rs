@@ -98,6 +98,7 @@ impl Paths {
     }
 
     /// Deletes the caller's files at or below a path from the trash and from automatic history.
+    /// A caller that overrides permissions deletes the files of all users.
     pub async fn purge_trash(&self, user: &User, place: &Place) -> Result<Purged> {
         self.purge_entry(user, place, None).await
     }

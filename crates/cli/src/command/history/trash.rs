@@ -45,9 +45,11 @@ enum Action {
         #[command(flatten)]
         destination: Destination,
     },
-    /// Permanently delete your removed files at or below a path, except from snapshots
+    /// Permanently delete removed files at or below a path: your own, or everyone's as root
+    ///
+    /// Snapshots keep their files.
     Purge {
-        /// A path on the server; / empties your trash
+        /// A path on the server; / covers all directories
         path: OsString,
         /// Delete every version of this removed file, also from snapshots (administrators only)
         #[arg(long)]

@@ -16,6 +16,8 @@ export interface Identity {
   uid: number;
   user: string;
   admin: boolean;
+  /** Overrides file permissions, as root does. An administrator may lack this. */
+  privileged: boolean;
   read_only: boolean;
   history: boolean;
 }

@@ -91,6 +91,21 @@ fn trash_and_versions_are_hidden_from_other_users_and_outside_the_scope() {
 }
 
 #[test]
+fn regression_identity_says_whether_a_purge_deletes_the_files_of_other_users() {
+    run(async {
+        let (_site, operator) = Client::start(&[]).await;
+        let [root, user, other] = operator.users().await;
+        user.expect(201, "PUT /v1/files/home/f", "text").await;
+        user.expect(204, "DELETE /v1/files/home/f", "").await;
+        // The operator is an administrator without privileges on files, and root is the reverse.
+        for (client, purged) in [(&other, 0), (&operator, 0), (&root, 1)] {
+            assert_eq!(client.get("/v1/auth").await["privileged"], purged == 1);
+            assert_eq!(client.expect(200, "DELETE /v1/trash/", "").await.json()["purged"], purged);
+        }
+    });
+}
+
+#[test]
 fn only_an_administrator_sets_a_quota_and_usage_counts_towards_it() {
     run(async {
         let audit = tempfile::NamedTempFile::new().unwrap();

@@ -23,11 +23,13 @@ export function trashView(context) {
   function actions({ url_path: path, id }) {
     const restore = () =>
       restoreDialog(path, { trash: true, id }, RESTORE_EFFECT).then(list.reload);
+    const subject = `This deleted copy of ${quoted(decode(path))} leaves`;
+    const remove = () => purge(`${path}?id=${id}`, subject).then(list.reload);
     return h(
       "div",
       "actions",
       button("Restore", restore, { icon: "restore" }),
-      iconButton("trash", "Delete permanently", () => purge(path, id).then(list.reload)),
+      iconButton("trash", "Delete permanently", remove),
     );
   }
 
@@ -66,7 +68,11 @@ export function trashView(context) {
       ),
     ],
   });
-  const emptyTrash = button("Empty trash", () => purge(directory).then(list.reload), {
+  const files = identity.privileged
+    ? "The deleted files of all users"
+    : "All deleted files that you own";
+  const allFiles = `${files} at or below ${quoted(decode(directory))} leave`;
+  const emptyTrash = button("Empty trash", () => purge(directory, allFiles).then(list.reload), {
     icon: "trash",
     kind: "danger",
   });
@@ -88,13 +94,10 @@ function pathCell({ kind, path }) {
 }
 
 /**
- * @param {string} path
- * @param {string} [id] The one entry to delete.
+ * @param {string} target The path, with the query that selects one entry.
+ * @param {string} subject The start of the sentence that names what is deleted.
  */
-function purge(path, id) {
-  const subject = id
-    ? `This deleted copy of ${quoted(decode(path))} leaves`
-    : `All your deleted files at or below ${quoted(decode(path))} leave`;
+function purge(target, subject) {
   const effect =
     `${subject} the trash and the earlier states, except in snapshots. ` + "This cannot be undone.";
   return formDialog({
@@ -102,6 +105,6 @@ function purge(path, id) {
     content: [h("p", {}, effect)],
     submit: "Delete permanently",
     danger: true,
-    action: () => send("DELETE", `trash${path}${id ? `?id=${id}` : ""}`),
+    action: () => send("DELETE", `trash${target}`),
   });
 }
