@@ -38,6 +38,9 @@ impl Replicated for Replicas {
 
     fn prefers_other_stores(&self, room: u64) -> bool {
         let Some(own) = self.own.get() else { return false };
+        if self.registry().draining.contains(&own.address) {
+            return true;
+        }
         // A local replica saves a transfer, so a small difference does not count.
         let (mut stores, more) = (self.registry().infos(), room.saturating_add(room / 4));
         stores.retain(|it| it.address != own.address && it.weight > 0 && it.free_bytes > more);
@@ -118,7 +121,9 @@ impl Replicas {
             own.note(name, version, bytes.len() as u64).await?;
             stores.retain(|store| *store != own.address);
         }
-        self.send(name, version, stores, own.iter().len(), bytes).await
+        // A drain may have begun during the local write, and the store may already look empty.
+        let staying = own.filter(|own| !self.registry().draining.contains(&own.address));
+        self.send(name, version, stores, staying.iter().len(), bytes).await
     }
 
     /// Writes an object to the first of `stores` that accept it; `existing` replicas exist already.

@@ -14,6 +14,9 @@ use std::time::Duration;
 const WEIGHT: f64 = 8.0;
 /// A store that sends a heartbeat every two seconds is unresponsive after this silence.
 const LATE: Duration = Duration::from_secs(7);
+/// A store that does not confirm its drain may get new data for this long. Clients use a list of
+/// stores for 20 s.
+const UNCONFIRMED_DRAIN: Duration = Duration::from_secs(30);
 
 struct Member {
     info: StoreInfo,
@@ -23,11 +26,14 @@ struct Member {
     is_unresponsive: bool,
     /// The number of reports after which `info` includes all deletions.
     reports_awaited: u8,
+    /// Its first heartbeat during the current drain.
+    drained: Option<BootTime>,
 }
 
 impl Member {
     fn new(info: StoreInfo, now: BootTime) -> Member {
-        Member { info, seen: now, healthy: now, is_unresponsive: false, reports_awaited: 0 }
+        let (is_unresponsive, reports_awaited, drained) = Default::default();
+        Member { info, seen: now, healthy: now, is_unresponsive, reports_awaited, drained }
     }
 
     fn update(&mut self, info: StoreInfo) {
@@ -50,6 +56,12 @@ impl Member {
             }
             reported => reported,
         }
+    }
+
+    /// Whether a drain has stopped new writes, so that `info` counts all its replicas.
+    fn has_stopped_writes(&self) -> bool {
+        self.drained
+            .is_some_and(|at| self.info.draining || self.seen.since(at) >= UNCONFIRMED_DRAIN)
     }
 
     /// Whether it has been impaired for so long that its replicas are recreated.
@@ -202,6 +214,8 @@ impl StoreRegistry {
             return false;
         };
         member.seen = now;
+        let is_drained = self.draining.contains(&info.address);
+        member.drained = is_drained.then(|| member.drained.unwrap_or(now));
         member.update(info);
         if member.condition() == StoreCondition::Healthy {
             member.healthy = now;
@@ -318,6 +332,10 @@ impl StoreRegistry {
             };
             let condition = member.condition();
             let mut info = StoreInfo { weight, draining, ..member.info.clone() };
+            if draining && !member.has_stopped_writes() {
+                // Clients of every release show a drained store without replicas as `empty`.
+                info.copies = info.copies.max(1);
+            }
             info.set_condition(condition);
             if condition == StoreCondition::Unresponsive {
                 info.fault = "it does not answer".into();

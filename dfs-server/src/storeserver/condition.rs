@@ -26,6 +26,8 @@ impl LocalReplicas {
     pub(super) async fn heartbeat_info(self: &Arc<Self>) -> StoreInfo {
         let (mut info, mut condition) = (self.reporter.store().clone(), self.condition());
         info.measurement = self.reporter.next_measurement();
+        // Before the index is read, so that a write that ends meanwhile is counted.
+        let drain = self.drain.state();
         if condition.0 != StoreCondition::Failed {
             let counted = self.spawn_blocking(|local| {
                 Ok((
@@ -42,6 +44,9 @@ impl LocalReplicas {
                 }
                 Err(error) => condition = (StoreCondition::Failed, error.message),
             }
+        }
+        if drain.is_draining {
+            (info.draining, info.copies) = (true, info.copies + drain.writes);
         }
         // Two zeros would mean that the store does not measure its space.
         info.free_bytes = info.free_bytes.max(u64::from(info.stored_bytes == 0));

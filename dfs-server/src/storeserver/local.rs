@@ -1,5 +1,6 @@
 //! The replicas on this store's disk: keeps the objects, the index and the reports consistent.
 
+use super::drain::DrainGate;
 use super::names::Name;
 use super::replica_index::PAGE;
 use super::{ReplicaIndex, Reporter, copy_of, interrupted, now_s};
@@ -18,6 +19,7 @@ pub(super) struct LocalReplicas {
     pub(super) copies: ReplicaIndex,
     pub(super) reporter: Reporter,
     pub(super) threads: Threads,
+    pub(super) drain: DrainGate,
 }
 
 impl LocalReplicas {

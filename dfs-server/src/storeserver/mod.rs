@@ -11,6 +11,7 @@ mod binding;
 mod bump;
 mod condition;
 mod deletions;
+mod drain;
 mod fetch;
 mod gossip;
 mod guard;
@@ -31,6 +32,7 @@ mod watch;
 
 use announce::Announcer;
 use binding::Binding;
+use drain::{DrainGate, WritePermit};
 use fetch::Fetcher;
 use gossip::{ClusterView, Gossip};
 pub use guard::Guard;
@@ -85,7 +87,11 @@ impl FileStore {
     ) -> Arc<FileStore> {
         let view = Arc::new(ClusterView::open(&address, &copies));
         let peers = reporter.peers().clone();
-        let local = Arc::new(LocalReplicas { objects: objects.clone(), copies, reporter, threads });
+        let drain = DrainGate::default();
+        // A drain outlasts a restart, also while no name server is reachable.
+        drain.update(&address, Some(&view.info()), false);
+        let local =
+            Arc::new(LocalReplicas { objects: objects.clone(), copies, reporter, threads, drain });
         Arc::new(FileStore {
             binding: Binding::new(local.clone(), view.clone()),
             store_id: StoreId::default(),
@@ -219,8 +225,17 @@ impl FileStore {
         Box::pin(self.local.heartbeat_info()).await
     }
 
-    /// Copies a replica from another store. Fails with `NotFound`, `BadChecksum` or that store's
-    /// error.
+    /// Admits a new replica. Fails with `NoSpace` if this store is being drained.
+    async fn begin_write(&self) -> Result<WritePermit> {
+        if self.local.drain.state().is_draining {
+            // The drain may have been undone a moment ago. Without a reply, it stays in force.
+            let _ = self.local.reporter.send_heartbeat(self).await;
+        }
+        self.local.drain.admit()
+    }
+
+    /// Copies a replica from another store. Fails with `NotFound`, `BadChecksum`, `NoSpace` or that
+    /// store's error.
     pub async fn copy(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<()> {
         let wanted = name.clone();
         let has = self.local.spawn_blocking(move |local| {
@@ -231,11 +246,13 @@ impl FileStore {
             self.local.reporter.report(has);
             return Ok(());
         }
+        let permit = self.begin_write().await?;
         // In a task: if the leader fails meanwhile, a written replica must still enter the index.
         let (store, from) = (self.clone(), from.to_owned());
         let task = tokio::spawn(async move {
             let copy = store.fetcher.pull(name, &from, version).await?;
             store.local.put(&copy, false).await?;
+            drop(permit);
             store.local.reporter.report(copy);
             Ok(())
         });

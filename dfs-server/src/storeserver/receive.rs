@@ -67,6 +67,7 @@ impl FileStore {
     ) -> Result<()> {
         let header = first.header.clone().unwrap_or_default();
         let name = name_of(&header)?;
+        let _permit = self.begin_write().await?;
         let _admission = Box::pin(self.admit(&name, header.len)).await?;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);

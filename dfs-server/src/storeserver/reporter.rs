@@ -85,7 +85,7 @@ struct PendingReport {
     /// The queue has overflowed, so the store must register again.
     is_lost: bool,
     is_registered: bool,
-    /// ZooKeeper has changed since the last heartbeat.
+    /// ZooKeeper or the drain state has changed since the last heartbeat.
     is_beat_due: bool,
     /// The free space in the last heartbeat.
     free_bytes: u64,
@@ -373,6 +373,7 @@ impl Reporter {
         let (needs_space, write_bytes) = (write.is_some(), write.unwrap_or(0));
         let info = store.local.heartbeat_info().await;
         self.0.pending.lock().free_bytes = info.free_bytes;
+        let was_draining = info.draining;
         let missing_bytes = write.map_or(0, |len| store.objects.shortfall(len));
         let request =
             v1::HeartBeatReq { store: Some(info), needs_space, missing_bytes, write_bytes };
@@ -387,6 +388,10 @@ impl Reporter {
         })?;
         store.binding.admit_leader(leader_identity(rep.identity, rep.cluster.as_ref())).await?;
         self.0.guard.update(rep.trust.take());
+        if store.local.drain.update(&store.address, rep.cluster.as_ref(), was_draining) {
+            self.0.pending.lock().is_beat_due = true;
+            self.0.more.notify_one();
+        }
         Ok(rep)
     }
 

@@ -168,3 +168,23 @@ fn regression_store_in_maintenance_is_not_replaced_just_before_it_times_out() {
     registry.has_failure = true;
     assert_eq!(leaving(&registry), [true, true, false]);
 }
+
+#[test]
+fn regression_drained_store_is_empty_only_once_it_gets_no_writes() {
+    let mut registry = three_stores();
+    let state_after = |registry: &mut StoreRegistry, draining, now| {
+        let info = StoreInfo { draining, ..reporting("a", StoreCondition::Healthy) };
+        registry.record_heartbeat(info, seconds(now));
+        dfs_proto::json::store_state(&registry.infos()[0])
+    };
+    registry.draining.insert("a".into());
+    assert_eq!(state_after(&mut registry, false, 1), "draining");
+    assert_eq!(state_after(&mut registry, true, 2), "empty");
+    registry.draining.clear();
+    assert_eq!(state_after(&mut registry, true, 3), "ok");
+    registry.draining.insert("a".into());
+    assert_eq!(registry.infos()[0].copies, 1, "the confirmation was for the previous drain");
+    // A store of an earlier release never confirms.
+    let states = [10, 39, 40].map(|now| state_after(&mut registry, false, now));
+    assert_eq!(states, ["draining", "draining", "empty"]);
+}

@@ -2,6 +2,7 @@
 
 mod authentication;
 mod cluster;
+mod drain;
 mod growth;
 mod single;
 
