@@ -1,10 +1,11 @@
 //! I/O helpers for the cache's local file system, and their error messages.
 
-use dfs_core::range::Range;
+use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, errno};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::uio::pwritev;
+use nix::unistd::{Whence, lseek};
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -143,6 +144,19 @@ pub fn can_punch(file: &File, range: Range) -> io::Result<bool> {
 /// Bytes the file takes on disk.
 pub fn allocated(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.blocks() * STAT_BLOCK)
+}
+
+/// The ranges of a file that are not holes. Some file systems report the whole file.
+pub fn stored_ranges(file: &File) -> io::Result<RangeSet> {
+    let (mut stored, mut end) = (RangeSet::new(), 0);
+    loop {
+        let start = match lseek(file, end, Whence::SeekData) {
+            Err(Errno::ENXIO) => return Ok(stored),
+            start => start?,
+        };
+        end = lseek(file, start, Whence::SeekHole)?.max(start + 1);
+        stored.insert(Range::new(start as u64, end as u64));
+    }
 }
 
 /// Replaces a small file atomically: a crash leaves the old or the new version.

@@ -100,6 +100,8 @@ impl Cache {
 
     fn evict(&self, target: u64) -> Result<Plan> {
         let mut files = self.files.lock();
+        let reclaimed: u64 = files.warm.values().map(|file| file.reconcile()).sum();
+        let target = target.saturating_sub(reclaimed);
         let mut first = self.plan_around_read_ahead(&files, target);
         self.execute_plan(&mut files, &first)?;
         let left = target.saturating_sub(first.freed);
@@ -108,7 +110,7 @@ impl Cache {
         files.turnover.record(SystemClock.now(), first.freed + plan.freed);
         first.drop.extend(plan.drop);
         first.punch.extend(plan.punch);
-        Ok(Plan { flush: plan.flush, freed: first.freed + plan.freed, ..first })
+        Ok(Plan { flush: plan.flush, freed: reclaimed + first.freed + plan.freed, ..first })
     }
 
     /// Plans the eviction of unpinned clean data that no sequential reader is about to read. The

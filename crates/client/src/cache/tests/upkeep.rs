@@ -1,8 +1,10 @@
-//! Tests of pinning and other cache administration.
+//! Tests of pinning, other cache administration, and eviction with an outdated index.
 
 use super::*;
 use dfs_core::Code;
 use std::os::unix::fs::FileExt;
+
+const LIMIT: u64 = 4 * MIB;
 
 #[test]
 fn pins_survive_a_restart() {
@@ -54,4 +56,49 @@ fn cache_finds_bytes_that_changed_on_the_disk() {
     assert_eq!(file.check(Range::ALL).unwrap(), (MIB, 64 * KIB));
     assert_eq!(file.missing(Range::ALL), [Range::new(64 * KIB, 128 * KIB)]);
     assert_eq!(file.check(Range::ALL).unwrap(), (MIB - 64 * KIB, 0));
+}
+
+fn fill(file: &WorkingFile, range: Range) {
+    assert!(file.fill(1, range.start, &content(1, range.len())).unwrap());
+}
+
+/// Kills a reader whose index row has `indexed`, and whose file has `stored`. Returns the next
+/// daemon's cache, in which the file is still open.
+fn after_kill(indexed: Range, stored: Range, unsaved: &[u8]) -> (TempDir, Cache, Arc<WorkingFile>) {
+    let (dir, cache) = new_cache(LIMIT);
+    let file = cache.open_file(Ino(1), 1, 4 * LIMIT).unwrap();
+    fill(&file, indexed);
+    cache.persist().unwrap();
+    file.evict(Range::new(0, stored.start)).unwrap();
+    fill(&file, stored);
+    file.write(3 * LIMIT, unsaved).unwrap();
+    drop((file, cache));
+    let cache = Cache::open(dir.path(), LIMIT).unwrap();
+    let file = cache.get(Ino(1)).unwrap().unwrap();
+    cache.set_open(Ino(1), true);
+    (dir, cache, file)
+}
+
+#[test]
+fn regression_data_that_the_index_lacks_is_evicted() {
+    let (_dir, cache, _file) = after_kill(Range::new(0, MIB), Range::new(0, LIMIT), b"");
+    assert!(cache.make_room(2 * MIB).unwrap().ok);
+    assert!(is_local(&cache, 1, MIB), "the indexed data stays");
+}
+
+#[test]
+fn regression_data_that_only_the_index_has_does_not_stall_eviction() {
+    let (indexed, stored) = (Range::new(0, 2 * LIMIT), Range::new(LIMIT, 2 * LIMIT));
+    let (_dir, cache, file) = after_kill(indexed, stored, b"");
+    // A reader's evicted data comes first in a plan.
+    file.read(Range::of_len(LIMIT, KIB), &mut Vec::new()).unwrap();
+    assert!(cache.make_room(64 * KIB).unwrap().ok);
+}
+
+#[test]
+fn regression_data_that_the_index_lacks_is_evicted_around_unsaved_work() {
+    let (_dir, cache, file) = after_kill(Range::new(0, MIB), Range::new(0, LIMIT), b"unsaved");
+    assert!(cache.force_room(2 * MIB).unwrap().ok);
+    assert!(cache.stats().used_bytes < 2 * MIB);
+    assert_eq!(file.read_dirty(&[Range::of_len(3 * LIMIT, 7)]).unwrap(), b"unsaved");
 }

@@ -233,6 +233,23 @@ impl WorkingFile {
         (state.map.clean(), state.read_at)
     }
 
+    /// Makes a map from the index agree with the file, once. Returns the number of bytes freed.
+    ///
+    /// The index lacks the last fills and evictions of a killed daemon. Eviction goes by the map,
+    /// so it would never free the former, and would gain nothing from repeating the latter.
+    pub(in crate::cache) fn reconcile(&self) -> u64 {
+        let mut state = self.lock_unloaded();
+        if state.passthrough.is_active() || !std::mem::take(&mut state.needs_reconciling) {
+            return 0;
+        }
+        let before = self.disk_bytes();
+        // A failure must not fail the write to another file that needs the space.
+        if let Err(error) = state.reconcile().and(self.account(&state)) {
+            self.shared.suspect(&error);
+        }
+        before.saturating_sub(self.disk_bytes())
+    }
+
     /// Evicts the clean bytes in `range`.
     pub(in crate::cache) fn evict(&self, range: Range) -> Result<()> {
         let mut state = self.lock();

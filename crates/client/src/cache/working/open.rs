@@ -117,6 +117,7 @@ impl State {
             map,
             in_index,
             from_index,
+            needs_reconciling: from_index,
             journal,
         })
     }

@@ -2,7 +2,7 @@
 
 use super::buffered::BufferCondition;
 use super::store::Store;
-use crate::cache::disk::{DISK_BLOCK, FILL_STEP, io_error};
+use crate::cache::disk::{self, DISK_BLOCK, FILL_STEP, io_error};
 use crate::cache::journal::{Journal, Owner, Record};
 use crate::cache::map::FileMap;
 use dfs_core::limits::CHUNK;
@@ -26,6 +26,8 @@ pub(super) struct State {
     pub(super) in_index: bool,
     /// The map came from the index, and a killed daemon may have freed space since it was written.
     pub(super) from_index: bool,
+    /// Such a map has not been compared with the file yet.
+    pub(super) needs_reconciling: bool,
     pub(super) journal: Option<Journal>,
     pub(super) owner: Owner,
     /// Time of the first unsaved change.
@@ -247,6 +249,24 @@ impl State {
     /// Cancels the last record. If that leaves the journal idle, `settle` removes it.
     pub(super) fn undo(&mut self) -> Result<()> {
         self.journal.as_mut().map_or(Ok(()), |journal| journal.undo())
+    }
+
+    /// Frees the bytes on disk that the map lacks, and forgets the clean bytes that the disk lacks.
+    pub(super) fn reconcile(&mut self) -> Result<()> {
+        let Some(file) = self.disk_file()? else { return Ok(()) };
+        let stored = disk::stored_ranges(&file).map_err(|e| self.err("find the holes of", &e))?;
+        for hole in stored.gaps(self.map.extent()) {
+            for piece in self.map.sums.overlapping(hole) {
+                self.map.forget(piece);
+                self.row_changed = true;
+            }
+        }
+        let map = &self.map;
+        let unused = |part| map.present.gaps(part).into_iter().chain(map.holes.within(part));
+        for part in stored.iter().flat_map(unused) {
+            disk::punch(&file, part).map_err(|e| self.err("punch a hole in", &e))?;
+        }
+        Ok(())
     }
 
     /// Evicts the clean bytes in `range`.
