@@ -36,7 +36,7 @@ pub(crate) mod data;
 mod eras;
 pub(crate) mod events;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 pub mod locks;
 pub mod mutation;
 pub(crate) mod namespace;

@@ -28,6 +28,11 @@ impl Table {
         Table { root, dirs: HashMap::from([(root, BTreeMap::new())]), places: HashMap::new() }
     }
 
+    /// The number of inodes below the root.
+    pub fn inodes(&self) -> usize {
+        self.places.len()
+    }
+
     /// Whether this is a directory in the table.
     pub fn has(&self, dir: Ino) -> bool {
         self.dirs.contains_key(&dir)

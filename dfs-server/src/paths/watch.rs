@@ -2,10 +2,13 @@
 //!
 //! The name server reports which entries and inodes a change affected. Each is looked up again, so
 //! the watcher always receives the current state.
+//!
+//! The changes of the whole file system are filtered as they arrive, also during a listing and while
+//! the watcher is slow. Otherwise a busy server would restart the listing of a large tree forever.
 
 use super::table::{InsertedEntry, Table};
 use super::{Paths, Place, User};
-use crate::nameserver::coherence::changes::ChangedItems;
+use crate::nameserver::coherence::changes::{ChangedItems, Listener};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::callback::Item;
@@ -17,6 +20,8 @@ use tokio::sync::mpsc;
 
 /// Maximum number of messages queued for the network.
 const QUEUE: usize = 4;
+/// A backlog that exceeds this and the size of the tree is replaced by a new listing.
+const BACKLOG_MAX: usize = 65_536;
 
 /// A path relative to the watched directory, and its attributes.
 pub type Found = (Vec<u8>, Attr);
@@ -54,8 +59,19 @@ impl Paths {
                 let (table, event) = (Table::new(root.ino), WatchEvent::default());
                 let (session, send) = (&session, &send);
                 let (paths, root) = (&paths, root.ino);
-                let mut watch =
-                    Watch { paths, session, send, root, recursive, table, event, bytes: 0 };
+                let mut watch = Watch {
+                    paths,
+                    session,
+                    send,
+                    root,
+                    recursive,
+                    table,
+                    event,
+                    bytes: 0,
+                    changes: paths.server.changes.listen(),
+                    backlog: Backlog::default(),
+                    page: BTreeSet::new(),
+                };
                 if let Err(error) = watch.run().await {
                     // The receiver may be gone.
                     let _ = send.send(Err(error)).await;
@@ -78,6 +94,25 @@ struct Watch<'a> {
     event: WatchEvent,
     /// Length of the paths in `event`.
     bytes: usize,
+    changes: Listener,
+    backlog: Backlog,
+    /// The inodes of the last page that was read. Some may not be in `table` yet.
+    page: BTreeSet<Ino>,
+}
+
+/// The entries and inodes of the tree that have changed and must be looked up again.
+#[derive(Default)]
+struct Backlog {
+    names: BTreeSet<(Ino, Name)>,
+    inodes: BTreeSet<Ino>,
+    /// Some are unknown, so the listing must restart.
+    has_gap: bool,
+}
+
+impl Backlog {
+    fn len(&self) -> usize {
+        self.names.len() + self.inodes.len()
+    }
 }
 
 impl Watch<'_> {
@@ -86,19 +121,21 @@ impl Watch<'_> {
         let root = self.root;
         loop {
             // Subscribe before reading, so that concurrent changes are not missed.
-            let mut changes = self.paths.server.changes.listen();
+            (self.changes, self.backlog) = (self.paths.server.changes.listen(), Backlog::default());
             (self.table, self.event) =
                 (Table::new(root), WatchEvent { begins: true, ..WatchEvent::default() });
             self.list(root).await?;
             self.event.complete = true;
             self.send_event().await?;
-            loop {
-                let changed = tokio::select! {
-                    changed = changes.next() => changed,
+            while !self.backlog.has_gap {
+                if self.backlog.len() > 0 {
+                    self.refresh().await?;
+                    continue;
+                }
+                tokio::select! {
+                    changed = self.changes.next() => self.note(changed),
                     () = self.send.closed() => return Err(left()),
-                };
-                let Some(changed) = changed else { break };
-                self.refresh(&changed).await?;
+                }
             }
         }
     }
@@ -109,7 +146,43 @@ impl Watch<'_> {
         if event == WatchEvent::default() {
             return Ok(());
         }
-        self.send.send(Ok(event)).await.map_err(|_| left())
+        let send = self.send;
+        loop {
+            tokio::select! {
+                biased;
+                permit = send.reserve() => {
+                    return permit.map(|permit| permit.send(Ok(event))).map_err(|_| left());
+                }
+                changed = self.changes.next(), if !self.backlog.has_gap => self.note(changed),
+            }
+        }
+    }
+
+    /// Adds the changes that concern the tree to the backlog. `None` stands for missed changes. An
+    /// inode that is not known yet needs no record, because it will be read after this change.
+    fn note(&mut self, changed: Option<Vec<ChangedItems>>) {
+        self.backlog.has_gap |= changed.is_none();
+        for item in changed.iter().flatten().flat_map(|items| items.iter()) {
+            self.backlog.has_gap |= self.backlog.len() > BACKLOG_MAX.max(self.table.inodes());
+            match item {
+                _ if self.backlog.has_gap => return,
+                Item::DirNames { dir, names } if self.is_watched(*dir) => {
+                    self.backlog.names.extend(names.iter().map(|name| (*dir, name.clone())));
+                }
+                Item::Attr { ino } | Item::Data { ino, .. } | Item::Nlink0 { ino } => {
+                    let is_known =
+                        self.table.places(*ino).next().is_some() || self.page.contains(ino);
+                    self.backlog.inodes.extend(is_known.then_some(*ino));
+                }
+                // Committed changes never contain the last two kinds.
+                Item::DirNames { .. } | Item::DirAll { .. } | Item::Undelegate { .. } => {}
+            }
+        }
+    }
+
+    fn note_available(&mut self) {
+        let changed = self.changes.available();
+        self.note(changed);
     }
 
     /// Reports the contents of a new directory, recursively if requested.
@@ -118,6 +191,7 @@ impl Watch<'_> {
         while let Some(dir) = left.pop() {
             let (mut cookie, mut end) = (0, false);
             while !end {
+                self.note_available();
                 let page = match paths.read_dir(session, dir, cookie, READDIR_PAGE).await {
                     Ok(page) => page,
                     // Otherwise the watcher would never receive anything.
@@ -128,6 +202,7 @@ impl Watch<'_> {
                     Err(error) => return Err(error),
                 };
                 end = page.end;
+                self.page = page.entries.iter().map(|(entry, _)| entry.ino).collect();
                 for (entry, attr) in page.entries {
                     cookie = entry.cookie;
                     left.extend(self.record_entry(dir, &entry.name, attr).await?);
@@ -141,23 +216,13 @@ impl Watch<'_> {
         dir == self.root || (self.recursive && self.table.has(dir))
     }
 
-    /// Looks up again everything that the changes affected.
-    async fn refresh(&mut self, changed: &[ChangedItems]) -> Result<()> {
-        let mut names = BTreeSet::new();
-        for item in changed.iter().flat_map(|items| items.iter()) {
-            match item {
-                Item::DirNames { dir, names: changed } if self.is_watched(*dir) => {
-                    names.extend(changed.iter().map(|name| (*dir, name.clone())));
-                }
-                Item::Attr { ino } | Item::Data { ino, .. } | Item::Nlink0 { ino } => {
-                    names.extend(self.table.places(*ino).cloned());
-                }
-                // Committed changes never contain the last two kinds.
-                Item::DirNames { .. } | Item::DirAll { .. } | Item::Undelegate { .. } => {}
-            }
-        }
+    /// Looks up again everything in the backlog.
+    async fn refresh(&mut self) -> Result<()> {
+        let Backlog { mut names, inodes, .. } = std::mem::take(&mut self.backlog);
+        names.extend(inodes.into_iter().flat_map(|ino| self.table.places(ino)).cloned());
         let (paths, session) = (self.paths, self.session);
         for (dir, name) in &names {
+            self.note_available();
             let attr = match paths.lookup(session, *dir, name).await {
                 Ok(attr) => attr,
                 Err(error) if is_hidden(&error) => None,
@@ -210,3 +275,6 @@ fn left() -> FsError {
 fn is_hidden(error: &FsError) -> bool {
     matches!(error.code, Code::AccessDenied | Code::NotFound | Code::Stale | Code::NotDirectory)
 }
+
+#[cfg(test)]
+mod tests;
