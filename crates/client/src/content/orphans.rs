@@ -75,6 +75,7 @@ impl OrphanReaper {
                     }
                 }
                 None => {
+                    self.services.files.forget_pages(ino);
                     // A hold outlasts the file's entry in the table.
                     self.services.client.open_dirs.release_unless_open(ino);
                     if self.services.client.is_open(ino) {
@@ -93,11 +94,8 @@ impl OrphanReaper {
     async fn drop_orphans(&self, files: &[Arc<File>]) {
         let mut leases = Vec::new();
         for file in files {
-            let (held, pages) = {
-                let state = file.lock();
-                (state.machine.committable(), state.pages)
-            };
-            self.services.files.remove(file.ino, pages);
+            let held = file.lock().machine.committable();
+            self.services.files.remove(file.ino);
             if let Err(error) = self.services.cache.remove(file.ino) {
                 tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot remove a deleted file from the cache");
             }

@@ -23,8 +23,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 const SELF: u64 = 1;
 const PARENT: u64 = 2;
 
-/// Maximum number of closed directories whose kernel cache state is tracked.
-const MODES_MAX: usize = 16_384;
+/// Maximum number of closed directories whose kernel cache state is tracked. A source tree of a
+/// million files has about 70,000.
+const MODES_MAX: usize = 100_000;
 
 /// An open directory.
 struct Handle {
@@ -58,9 +59,13 @@ impl Handles {
     }
 
     fn mode<T>(&self, dir: Ino, act: impl FnOnce(&mut DirMode) -> T) -> T {
+        self.mode_within(MODES_MAX, dir, act)
+    }
+
+    fn mode_within<T>(&self, limit: usize, dir: Ino, act: impl FnOnce(&mut DirMode) -> T) -> T {
         let mut modes =
             self.modes.lock().expect("a panic under this lock is a bug already reported");
-        if modes.len() >= MODES_MAX && !modes.contains_key(&dir) {
+        if modes.len() >= limit && !modes.contains_key(&dir) {
             modes.retain(|_, mode| mode.is_open());
         }
         let mode = modes.entry(dir).or_default();
@@ -301,6 +306,25 @@ mod tests {
             entry: None,
         };
         cookies.iter().map(listed).collect()
+    }
+
+    #[test]
+    fn forgotten_directories_are_read_again_and_open_ones_stay() {
+        let handles = Handles::default();
+        let read = |dir| {
+            handles.mode_within(10, Ino(dir), |mode| {
+                let open = mode.open(Some(dir));
+                mode.ended(Some(dir));
+                open
+            })
+        };
+        read(0);
+        for dir in 1..=100 {
+            assert_eq!(read(dir), DirOpen::Fill);
+            handles.mode_within(10, Ino(dir), DirMode::close);
+            assert!(handles.modes.lock().unwrap().len() <= 10);
+        }
+        assert_eq!([0, 100, 1].map(read), [DirOpen::Keep, DirOpen::Keep, DirOpen::Fill]);
     }
 
     #[test]

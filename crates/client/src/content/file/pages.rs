@@ -9,8 +9,10 @@ use tokio::time::Instant;
 
 /// The longest wait for the kernel to drop pages.
 pub(crate) const DROP_PAGES_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of inodes whose page cache state is remembered.
-const REMEMBERED_MAX: usize = 65_536;
+/// One state is remembered per this many bytes of memory: the kernel cannot cache more files.
+const PAGE_BYTES: u64 = 4096;
+/// The bits that mark forgotten states. Inode numbers are dense, so few of them share a bit.
+const FORGOTTEN_BITS: u64 = 1 << 23;
 
 /// The page cache state of an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,14 +62,20 @@ pub(crate) struct DelayedAcks {
 #[derive(Debug)]
 pub(crate) struct PageStates {
     inodes: LruCache<Ino, Pages>,
-    /// Some entries were evicted.
+    /// A bitmap of the inodes whose state was dropped. Empty until there is one.
+    forgotten: Vec<u64>,
+    /// The kernel may have pages of any inode.
     lost: bool,
 }
 
 impl PageStates {
-    pub(crate) fn new() -> PageStates {
-        let inodes = NonZeroUsize::new(REMEMBERED_MAX).map(LruCache::new);
-        PageStates { inodes: inodes.unwrap_or_else(LruCache::unbounded), lost: false }
+    /// A table for a machine with `memory` bytes.
+    pub(crate) fn new(memory: u64) -> PageStates {
+        let capacity = usize::try_from(memory / PAGE_BYTES).unwrap_or(usize::MAX);
+        // `new` would allocate the whole table.
+        let mut inodes = LruCache::unbounded();
+        inodes.resize(NonZeroUsize::new(capacity).unwrap_or(NonZeroUsize::MIN));
+        PageStates { inodes, forgotten: Vec::new(), lost: false }
     }
 
     /// Records that the kernel may have any pages of any inode.
@@ -76,15 +84,39 @@ impl PageStates {
     }
 
     pub(crate) fn put(&mut self, ino: Ino, pages: Pages) {
-        let dropped = self.inodes.push(ino, pages);
-        self.lost |= dropped.is_some_and(|(other, _)| other != ino);
+        if let Some((evicted, _)) = self.inodes.push(ino, pages).filter(|(other, _)| *other != ino)
+        {
+            self.forget(evicted);
+        }
+    }
+
+    /// Whether a state is remembered.
+    pub(crate) fn has(&self, ino: Ino) -> bool {
+        self.inodes.contains(&ino)
+    }
+
+    /// Frees the state of an inode. The kernel may still have any of its pages.
+    pub(crate) fn forget(&mut self, ino: Ino) {
+        self.inodes.pop(&ino);
+        if self.forgotten.is_empty() {
+            self.forgotten = vec![0; (FORGOTTEN_BITS / 64) as usize];
+        }
+        let (word, bit) = position(ino);
+        self.forgotten[word] |= bit;
     }
 
     /// Takes the state of an inode that starts at version `ver`. One never seen here has no pages.
     pub(crate) fn take(&mut self, ino: Ino, ver: u64) -> Pages {
-        let unknown = if self.lost { Pages::Mixed } else { Pages::Of(ver) };
+        let (word, bit) = position(ino);
+        let is_forgotten = self.forgotten.get(word).is_some_and(|word| word & bit != 0);
+        let unknown = if self.lost || is_forgotten { Pages::Mixed } else { Pages::Of(ver) };
         self.inodes.pop(&ino).unwrap_or(unknown)
     }
+}
+
+/// The word and the bit of an inode in the bitmap.
+fn position(ino: Ino) -> (usize, u64) {
+    ((ino.0 % FORGOTTEN_BITS / 64) as usize, 1 << (ino.0 % 64))
 }
 
 #[cfg(test)]
@@ -92,16 +124,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_inode_has_mixed_pages_after_an_eviction() {
-        let mut remembered = PageStates::new();
+    fn only_evicted_inodes_have_mixed_pages() {
+        let mut remembered = PageStates::new(100 * PAGE_BYTES);
         remembered.put(Ino(7), Pages::Mixed);
         remembered.put(Ino(7), Pages::All(3));
         assert_eq!(remembered.take(Ino(7), 9), Pages::All(3));
         assert_eq!(remembered.take(Ino(7), 9), Pages::Of(9));
-        for number in 0..=REMEMBERED_MAX as u64 {
-            remembered.put(Ino(number), Pages::Of(1));
+        (0..1000).for_each(|number| remembered.put(Ino(number), Pages::Of(1)));
+        for (numbers, pages) in
+            [(0..900, Pages::Mixed), (900..1000, Pages::Of(1)), (1000..2000, Pages::Of(9))]
+        {
+            numbers.for_each(|number| assert_eq!(remembered.take(Ino(number), 9), pages));
         }
-        assert_eq!(remembered.take(Ino(0), 9), Pages::Mixed);
-        assert_eq!(remembered.take(Ino(1), 9), Pages::Of(1));
+    }
+
+    #[test]
+    fn regression_removed_files_displace_no_state() {
+        let mut remembered = PageStates::new(100 * PAGE_BYTES);
+        remembered.put(Ino(1), Pages::All(3));
+        for ino in (2..1000).map(Ino) {
+            remembered.put(ino, Pages::Of(1));
+            remembered.forget(ino);
+        }
+        let taken = [1, 2, 1000].map(|number| remembered.take(Ino(number), 9));
+        assert_eq!(taken, [Pages::All(3), Pages::Mixed, Pages::Of(9)]);
     }
 }

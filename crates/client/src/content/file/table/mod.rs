@@ -14,7 +14,7 @@ use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, HandleTable};
-use crate::content::file::pages::{PageStates, Pages};
+use crate::content::file::pages::PageStates;
 use crate::content::file::view::View;
 use crate::handover;
 use crate::pending::queue::lost_lock;
@@ -75,18 +75,11 @@ pub(crate) struct Wakeups {
 
 impl FileTable {
     pub(crate) fn new(client: &Arc<Client>, cache: &Arc<Cache>) -> Arc<FileTable> {
+        let memory = dfs_core::memory::available(|path| std::fs::read_to_string(path).ok());
         Arc::new(FileTable {
             client: Arc::clone(client),
             cache: Arc::clone(cache),
-            files: Mutex::new(Files {
-                known: HashMap::new(),
-                active: BTreeSet::new(),
-                journals: BTreeSet::new(),
-                removed: Vec::new(),
-                released: VecDeque::new(),
-                pages: PageStates::new(),
-                sweep_at: IDLE_FILES_MAX,
-            }),
+            files: Mutex::new(Files::new(memory)),
             refusals: Mutex::default(),
             handles: HandleTable::default(),
             spares: spares::Spares::default(),
@@ -192,13 +185,21 @@ impl FileTable {
         self.files.lock().pages.lose();
     }
 
-    /// Drops an unlinked file whose page cache state is `pages`.
-    pub(crate) fn remove(&self, ino: Ino, pages: Pages) {
+    /// Drops an unlinked file.
+    pub(crate) fn remove(&self, ino: Ino) {
         let mut files = self.files.lock();
         files.known.remove(&ino);
         // A server that crashes between the invalidation and the removal still has the file.
         if !planted(Fault::PagesOfRemovedKept) {
-            files.pages.put(ino, pages);
+            files.pages.forget(ino);
+        }
+    }
+
+    /// Frees the page cache state of an unlinked file that is not known.
+    pub(crate) fn forget_pages(&self, ino: Ino) {
+        let pages = &mut self.files.lock().pages;
+        if pages.has(ino) {
+            pages.forget(ino);
         }
     }
 
@@ -356,6 +357,18 @@ impl FileTable {
 }
 
 impl Files {
+    fn new(memory: u64) -> Files {
+        Files {
+            known: HashMap::new(),
+            active: BTreeSet::new(),
+            journals: BTreeSet::new(),
+            removed: Vec::new(),
+            released: VecDeque::new(),
+            pages: PageStates::new(memory),
+            sweep_at: IDLE_FILES_MAX,
+        }
+    }
+
     /// Records the release of a lease that is not held here.
     fn mark_released(&mut self, fence: Fence) {
         if planted(Fault::DisownedLeaseHeld) {
@@ -389,4 +402,21 @@ impl Files {
         // To amortize scanning the files in use, wait until the list has grown by half.
         self.sweep_at = self.known.len() + self.known.len().max(IDLE_FILES_MAX) / 2;
     }
+}
+
+#[test]
+fn idle_files_leave_the_table_and_files_in_use_stay() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cache, mut files) = (Cache::open(dir.path(), 1 << 20).unwrap(), Files::new(1 << 30));
+    let (working, mut in_use) = (cache.open_file(Ino(1), 1, 0).unwrap(), Vec::new());
+    for number in 0..10 * IDLE_FILES_MAX as u64 {
+        let file = Arc::new(File::new(Arc::clone(&working), None));
+        in_use.extend((number % 100 == 0).then(|| (Ino(number), Arc::clone(&file))));
+        files.known.insert(Ino(number), file);
+        files.limit();
+        assert!(files.known.len() <= IDLE_FILES_MAX);
+    }
+    assert!(in_use.iter().all(|(ino, _)| files.known.contains_key(ino)));
+    let is_kept = |ino| files.known.contains_key(&ino) || files.pages.has(ino);
+    assert!((0..10 * IDLE_FILES_MAX as u64).map(Ino).all(is_kept));
 }
