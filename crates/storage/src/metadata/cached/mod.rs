@@ -53,6 +53,7 @@ struct Rows {
     name_hashes: LruCache<Ino, HashSet<u64>>,
     /// The number of hashes in `name_hashes`, plus one per directory.
     name_hash_count: usize,
+    name_hashes_max: usize,
     /// The rows that may exist for each recently allocated inode number.
     allocated: LruCache<Ino, WrittenRows>,
     /// The cached directories that the running commit changes, as they were before it.
@@ -75,12 +76,17 @@ struct WrittenRows {
 impl<S> CachedStore<S> {
     /// Wraps `store`, which must have no other writer.
     pub fn new(store: S) -> CachedStore<S> {
+        CachedStore::with_capacity(store, CAPACITY, NAME_HASHES_MAX)
+    }
+
+    fn with_capacity(store: S, capacity: NonZeroUsize, name_hashes_max: usize) -> CachedStore<S> {
         let mut rows = Rows {
-            inodes: Cache::new(CAPACITY.get(), |_| 1),
-            names: Cache::new(CAPACITY.get(), |_| 1),
+            inodes: Cache::new(capacity.get(), |_| 1),
+            names: Cache::new(capacity.get(), |_| 1),
             stripes: Cache::new(STRIPES_BYTES, |row| stripe_bytes(row.as_deref())),
             name_hashes: LruCache::unbounded(),
             name_hash_count: 0,
+            name_hashes_max,
             allocated: LruCache::unbounded(),
             before_commit: HashMap::new(),
             new_names: BTreeMap::new(),
@@ -88,7 +94,7 @@ impl<S> CachedStore<S> {
             ended: 0,
         };
         // `new` would allocate the whole table.
-        rows.allocated.resize(CAPACITY);
+        rows.allocated.resize(capacity);
         CachedStore { store, rows: Mutex::new(rows) }
     }
 
@@ -207,7 +213,11 @@ impl Rows {
     fn add_name_hash(&mut self, dir: Ino, hash: u64) {
         let Some(hashes) = self.name_hashes.get_mut(&dir) else { return };
         self.name_hash_count += usize::from(hashes.insert(hash));
-        while self.name_hash_count > NAME_HASHES_MAX
+        self.limit_name_hashes();
+    }
+
+    fn limit_name_hashes(&mut self) {
+        while self.name_hash_count > self.name_hashes_max
             && let Some((_, hashes)) = self.name_hashes.pop_lru()
         {
             self.name_hash_count -= hashes.len() + 1;
@@ -220,6 +230,7 @@ impl Rows {
         if row.is_some_and(is_empty) {
             self.name_hash_count +=
                 usize::from(self.name_hashes.put(ino, HashSet::new()).is_none());
+            self.limit_name_hashes();
         } else if row.is_none()
             && let Some(hashes) = self.name_hashes.pop(&ino)
         {

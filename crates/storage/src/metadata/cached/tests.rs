@@ -17,6 +17,35 @@ fn newly_allocated_inodes_pass_the_suite() {
     });
 }
 
+#[test]
+fn ten_times_the_capacity_is_read_from_the_store() {
+    let cached = CachedStore::with_capacity(MemoryStore::new(), NonZeroUsize::new(10).unwrap(), 10);
+    let (epoch, parent) = (cached.raise_epoch().unwrap(), Ino(1000));
+    let entry = |n: u64| {
+        let name = dfs_core::name::Name::new(n.to_string().as_bytes()).unwrap();
+        let cookie = n * COOKIES_PER_HASH;
+        Dentry { dir: parent, cookie, name, ino: Ino(n), kind: Kind::Directory }
+    };
+    let dir = |n: u64| {
+        let mut row = suite::inode(Ino(n), 1);
+        (row.attr.kind, row.attr.dir_ver) = (Kind::Directory, 0);
+        Some(row)
+    };
+    cached.note_unused(Ino(1), 100);
+    for n in 1..=100 {
+        let mut batch = Batch::default();
+        batch.inodes.insert(Ino(n), dir(n));
+        batch.dentries.insert((parent, entry(n).cookie), Some(entry(n)));
+        cached.commit(epoch, Seq(n), &batch, Durability::Strict).unwrap();
+        assert!(cached.rows().name_hash_count <= 10, "empty directories count too");
+    }
+    for n in 1..=100 {
+        let (first, last) = (entry(n).cookie, entry(n + 1).cookie - 1);
+        assert_eq!(cached.dentries(parent, first, last, usize::MAX), Ok(vec![entry(n)]));
+        assert_eq!(cached.inode(Ino(n)), Ok(dir(n)));
+    }
+}
+
 /// A store that fails all reads of directory entries, extended attributes and stripes.
 struct FailingReads(MemoryStore);
 
