@@ -131,7 +131,8 @@ mod tests {
         }
         let actions = Vec::from_iter(std::iter::from_fn(|| queue.pop()).map(|it| it.action));
         assert_eq!(actions, [Written, Created, Created, Written]);
-        let accepted = (0..20_000).filter(|dir| queue.push(event(*dir, Written))).count();
+        let accepted =
+            (0..10 * Queue::MAX as u64).filter(|dir| queue.push(event(*dir, Written))).count();
         assert_eq!(accepted, Queue::MAX);
     }
 }

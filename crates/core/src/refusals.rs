@@ -34,10 +34,10 @@ impl Refusals {
             _ => Code::Io,
         };
         let error = FsError::new(code, format!("the server refused an earlier change: {cause}"));
+        if self.by_inode.len() + inos.len() > INODES_MAX {
+            self.by_inode.retain(|_, refusal| refusal.newest_handle.is_none());
+        }
         for ino in inos {
-            if self.by_inode.len() >= INODES_MAX {
-                self.by_inode.retain(|_, refusal| refusal.newest_handle.is_none());
-            }
             if self.by_inode.len() >= INODES_MAX {
                 self.overflow = Some(error.clone());
                 continue;
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn refusals_beyond_the_bound_are_not_dropped() {
         let mut refusals = Refusals::default();
-        let inos: Vec<Ino> = (0..=INODES_MAX as u64).map(Ino).collect();
+        let inos: Vec<Ino> = (0..10 * INODES_MAX as u64).map(Ino).collect();
         refusals.add(&inos, &Code::NoSpace.into());
         assert_eq!(refusals.by_inode.len(), INODES_MAX);
         assert_eq!(refusals.report(inos[INODES_MAX], 1, 1).unwrap_err().code, Code::NoSpace);

@@ -44,13 +44,13 @@ fn is_local(cache: &Cache, ino: u64, len: u64) -> bool {
 #[test]
 fn cache_stays_within_limit_and_keeps_recently_used_files() {
     let (_dir, cache) = new_cache(2 * MIB);
-    for ino in 100..200 {
+    for ino in 100..420 {
         fetch(&cache, ino, 64 * KIB);
         assert!(cache.stats().used_bytes <= 2 * MIB);
         assert!(is_local(&cache, 100, 64 * KIB), "the most recently used file was evicted");
     }
     assert!(cache.stats().used_bytes > MIB);
-    assert!(is_local(&cache, 199, 64 * KIB));
+    assert!(is_local(&cache, 419, 64 * KIB));
     assert!(!is_local(&cache, 101, 64 * KIB));
 }
 

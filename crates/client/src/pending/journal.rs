@@ -373,7 +373,7 @@ pub(super) mod tests {
         assert_eq!(add(&journal, 3).unwrap().0, 0, "a free slot is used again");
         assert_eq!(numbers(&cache), [2, 3]);
         assert_eq!(left(&cache)[0].change(), removal());
-        assert_eq!((4..2000).filter_map(|number| add(&journal, number)).count(), SLOTS_MAX - 2);
+        assert_eq!((4..10_240).filter_map(|number| add(&journal, number)).count(), SLOTS_MAX - 2);
     }
 
     #[test]

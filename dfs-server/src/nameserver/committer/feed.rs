@@ -158,9 +158,9 @@ mod tests {
         assert!(!feed.is_recording());
         let next = feed.read(u64::MAX).next;
         assert!(feed.is_recording());
-        feed.add(vec![change; KEPT_MAX + 3]);
+        feed.add(vec![change; 10 * KEPT_MAX]);
         let page = feed.read(next);
-        assert_eq!((page.missed, page.changes.len()), (3, READ_MAX));
+        assert_eq!((page.missed, page.changes.len()), (9 * KEPT_MAX as u64, READ_MAX));
         assert_eq!(feed.read(page.next).missed, 0);
         let next = feed.read(u64::MAX).next;
         tokio::time::advance(LINGER * 2).await;

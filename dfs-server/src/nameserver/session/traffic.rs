@@ -136,7 +136,7 @@ mod tests {
         let program =
             ClientTraffic { client: "dfs get".into(), read_bytes: 3, ..ClientTraffic::default() };
         assert_eq!(all, [mount, program]);
-        for number in 0..2 * CLIENTS_MAX {
+        for number in 0..10 * CLIENTS_MAX {
             traffic.program(&number.to_string()).call();
         }
         assert!(traffic.all(&[]).len() <= CLIENTS_MAX);

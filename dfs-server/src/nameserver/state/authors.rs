@@ -107,7 +107,7 @@ mod tests {
     fn changes_before_a_start_or_an_eviction_are_unknown_until_a_rescue() {
         let mut all = Authors::new(Seq(10));
         assert_eq!([5, 20, 200].map(|fence| has_other(&all, fence)), [None, Some(false), None]);
-        (0..=RECORDS_MAX as u64).for_each(|n| all.changed(Ino(FILE.0 + n), B, Seq(30)));
+        (0..10 * RECORDS_MAX as u64).for_each(|n| all.changed(Ino(FILE.0 + n), B, Seq(30)));
         assert_eq!([30, 31].map(|fence| has_other(&all, fence)), [None, Some(false)]);
         all.rescued(FILE, A);
         all.changed(FILE, A, Seq(40));

@@ -231,10 +231,11 @@ mod tests {
         assert!(replay.arrive(SessionId(2), OpId(1)).is_ok());
 
         let mut replay = opened();
-        for op in 1..=KEPT as u64 + 1 {
+        for op in 1..=10 * KEPT as u64 {
             replay.finish(SID, OpId(op), &refusal(Code::NotFound), false);
         }
-        assert!(replay.admit(SID, OpId(1), OpId(1)).is_err(), "its reply was evicted");
-        assert!(replay.admit(SID, OpId(2), OpId(1)).is_ok());
+        let evicted = 9 * KEPT as u64;
+        assert!(replay.admit(SID, OpId(evicted), OpId(1)).is_err(), "its reply was evicted");
+        assert!(replay.admit(SID, OpId(evicted + 1), OpId(1)).is_ok());
     }
 }
