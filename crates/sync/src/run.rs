@@ -24,7 +24,7 @@ use tokio::time::timeout;
 /// Shortest interval between reports, and between checkpoints of an idle and of a busy engine.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between full scans if the kernel has too few watches, and otherwise: inotify does not
+/// Pause between full scans if the kernel has too few watches, and otherwise: inotify does not
 /// report writes through mappings.
 const RESCAN_INTERVAL_UNWATCHED: Duration = Duration::from_secs(60);
 const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
@@ -36,6 +36,8 @@ const RUNS_MAX: usize = 20;
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// The time for an `rm -r` of the work directory to finish.
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
+const TOO_FEW_WATCHES: &str = "some directories have no inotify watch, so their changes wait for \
+    the next scan: raise fs.inotify.max_user_watches";
 
 type Events = mpsc::Receiver<Vec<LocalEvent>>;
 
@@ -118,6 +120,7 @@ struct Run<'a> {
 impl Run<'_> {
     async fn run(&mut self, watcher: &LocalWatcher, seen: &mut Events) -> Result<(), StepError> {
         let (once, sides) = (self.engine.deletions.once, self.engine.sides.clone());
+        let mut has_warned = false;
         loop {
             self.engine.begin()?;
             if once && self.engine.is_done() && self.checkpoint.is_empty() {
@@ -133,7 +136,12 @@ impl Run<'_> {
             if once && self.engine.unreachable_for().is_some_and(|time| time > UNREACHABLE_MAX) {
                 return Err(StepError::Unreachable);
             }
-            if self.scanned.elapsed()
+            if !once && !has_warned && watcher.is_incomplete() {
+                has_warned = true;
+                let dir = dfs_paths::text::shown(&self.state_dir.dir);
+                sides.log.warn(&Failure::new(dir, TOO_FEW_WATCHES));
+            }
+            if self.scanned.elapsed().min(self.engine.time_without_full_scan())
                 > if watcher.is_incomplete() { RESCAN_INTERVAL_UNWATCHED } else { RESCAN_INTERVAL }
             {
                 self.scanned = Instant::now();

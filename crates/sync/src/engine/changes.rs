@@ -22,8 +22,11 @@ const DEBOUNCE: Duration = Duration::from_millis(300);
 const POSTPONE_MAX: Duration = Duration::from_secs(4);
 
 impl Engine {
-    /// Scans the whole directory and the kept files.
+    /// Scans the whole directory and the kept files, after any such scan that is running.
     pub(super) fn rescan(&mut self) {
+        if !self.full_scan.request() {
+            return;
+        }
         // If the directory is missing, the next guard restarts the run.
         let _ = self.watcher.watch(&self.sides.root, format!("{WORK_DIR}/{KEPT}").as_bytes());
         self.rescue_all_late_writes();
@@ -90,6 +93,9 @@ impl Engine {
             self.unreadable.insert(path, why);
         }
         self.scanned |= from.is_empty();
+        if from.is_empty() && self.full_scan.end(self.now()) {
+            self.rescan();
+        }
     }
 
     /// Handles a local event.

@@ -3,19 +3,24 @@
 use crate::sides::Sides;
 use crate::state::report::{self, Decision};
 use dfs_core::BootTime;
-use dfs_core::sync::{DELETIONS_ALWAYS_ALLOWED, DeletionBurst, is_below};
+use dfs_core::sync::{DELETIONS_ALWAYS_ALLOWED, DeletionBurst, below};
 use dfs_paths::failure::{Context, Result};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The longest time that deletions wait for other paths.
+/// The longest time that deletions wait for other paths. While a backlog keeps revealing more, it
+/// counts from the latest, so that the removal of a large tree is judged as a whole.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// More than a few deletions suggest that others follow, so they wait for a pause this long.
 const QUIET: Duration = Duration::from_secs(1);
 /// Polling intervals: while deletions are pending (and may be confirmed), and while none are.
 const POLL_INTERVAL_PENDING: Duration = Duration::from_millis(250);
 const POLL_INTERVAL_IDLE: Duration = Duration::from_secs(30);
+/// A check reads all deletions. With more than this many, the next one waits for
+/// `PAUSE_PER_DELETION` for each of them, so that checks take a fixed share of the time.
+const UNPACED_MAX: usize = 256;
+const PAUSE_PER_DELETION: Duration = Duration::from_micros(4);
 
 #[derive(Clone, Copy, Debug)]
 struct PendingDeletion {
@@ -37,11 +42,15 @@ pub struct DeletionGuard {
     /// The reason why deletions are stopped.
     pub stopped: Option<String>,
     pending: BTreeMap<Vec<u8>, PendingDeletion>,
-    allowed: BTreeSet<Vec<u8>>,
+    /// The approved paths whose step has not begun, and whether it removes a file.
+    allowed: BTreeMap<Vec<u8>, bool>,
     bursts: [DeletionBurst; 2],
     /// The file count when confirmation was requested, for local and for remote deletions; 0 if it
     /// was not. Files added since then must not bring the deletions under the threshold.
     requested_at: [usize; 2],
+    next_check: BootTime,
+    /// The last check was left out, so `stopped` may be outdated.
+    is_check_skipped: bool,
 }
 
 impl DeletionGuard {
@@ -54,14 +63,16 @@ impl DeletionGuard {
             rejects: false,
             stopped: None,
             pending: BTreeMap::new(),
-            allowed: BTreeSet::new(),
+            allowed: BTreeMap::new(),
             bursts: [DeletionBurst::default(); 2],
+            next_check: BootTime::default(),
+            is_check_skipped: false,
         }
     }
 
     /// Whether no deletion is pending, or deletions are stopped.
     pub fn is_idle(&self) -> bool {
-        self.pending.is_empty() || self.stopped.is_some()
+        self.pending.is_empty() || self.stopped.is_some() && !self.is_check_skipped
     }
 
     /// The number of pending deletions.
@@ -93,13 +104,15 @@ impl DeletionGuard {
 
     /// Drops a directory tree that was renamed.
     pub fn forget_tree(&mut self, path: &[u8]) {
-        self.pending.retain(|other, _| other != path && !is_below(other, path));
-        self.allowed.retain(|other| other != path && !is_below(other, path));
+        self.pending.remove(path);
+        self.allowed.remove(path);
+        self.pending.extract_if(below(path), |_, _| true).for_each(drop);
+        self.allowed.extract_if(below(path), |_, _| true).for_each(drop);
     }
 
     /// Consumes the permission to delete a path. Returns whether there was one.
     pub fn may_remove(&mut self, path: &[u8]) -> bool {
-        self.allowed.remove(path)
+        self.allowed.remove(path).is_some()
     }
 
     /// Records the file counts of a confirmation request, so that they survive a restart.
@@ -111,27 +124,45 @@ impl DeletionGuard {
         report::save_requested_counts(&self.state_dir, asked).at_path(&self.state_dir)
     }
 
+    /// Whether [`approve`](Self::approve) is to be called now.
+    pub fn begin_check(&mut self, now: BootTime) -> bool {
+        let count = self.pending.len() + self.allowed.len();
+        self.is_check_skipped = count > UNPACED_MAX && now < self.next_check;
+        if !self.is_check_skipped {
+            self.next_check = now + PAUSE_PER_DELETION.saturating_mul(count as u32);
+        }
+        !self.is_check_skipped
+    }
+
+    /// Whether the pending deletions wait for other paths to be examined.
+    fn must_wait(&self, now: BootTime, calm: bool, next_due: Option<BootTime>) -> bool {
+        let times = self.pending.values().map(|pending| pending.since);
+        let (first, last) = (times.clone().min().unwrap_or(now), times.max().unwrap_or(now));
+        let are_many = self.pending.len() > DELETIONS_ALWAYS_ALLOWED;
+        let has_backlog = next_due.is_some_and(|due| now.since(due) > QUIET);
+        let since = if are_many && has_backlog { last } else { first };
+        (!calm || are_many && now.since(last) < QUIET) && now.since(since) < WAIT_MAX
+    }
+
     /// Returns the paths that may be deleted now, each with whether it must go after its
     /// descendants (a file may be blocking those). `calm` means that all other paths have been
-    /// examined.
+    /// examined. Otherwise the next of them is due at `next_due`.
     pub fn approve(
         &mut self,
         sides: &Sides,
         now: BootTime,
         calm: bool,
+        next_due: Option<BootTime>,
     ) -> Result<Vec<(Vec<u8>, bool)>> {
-        let Some(first) = self.pending.values().map(|pending| pending.since).min() else {
+        if self.pending.is_empty() {
             self.stopped = None;
             if calm {
                 self.request_confirmation([0; 2])?;
                 self.rejects &= self.once;
             }
             return Ok(Vec::new());
-        };
-        let last = self.pending.values().map(|pending| pending.since).max().unwrap_or(first);
-        let more_may_come =
-            self.pending.len() > DELETIONS_ALWAYS_ALLOWED && now.since(last) < QUIET;
-        if (!calm || more_may_come) && now.since(first) < WAIT_MAX {
+        }
+        if self.must_wait(now, calm, next_due) {
             return Ok(Vec::new());
         }
         sides.root.check_is_present()?;
@@ -139,7 +170,8 @@ impl DeletionGuard {
         let was_asked = self.stopped.is_some() || self.requested_at != [0; 2];
         let answer = report::take_answer(&self.state_dir).filter(|_| was_asked);
         let answer = answer.or(self.rejects.then_some(Decision::Reject));
-        let files = sides.journal.lock().files();
+        let approved = self.allowed.values().filter(|removes_file| **removes_file).count();
+        let files = sides.journal.lock().files().saturating_sub(approved);
         self.stopped = None;
         let is_free = |pending: &PendingDeletion| pending.is_local.is_none() || pending.confirmed;
         let free = self.pending.iter().filter(|(_, pending)| is_free(pending));
@@ -176,9 +208,59 @@ impl DeletionGuard {
         }
         self.request_confirmation(asked)?;
         for (path, _) in &free {
-            self.pending.remove(path);
-            self.allowed.insert(path.clone());
+            let removal = self.pending.remove(path).filter(|it| it.file && it.is_local.is_some());
+            // A rejected deletion has no record.
+            let removes_file = removal.is_some() && sides.journal.lock().get(path).is_some();
+            self.allowed.insert(path.clone(), removes_file);
         }
         Ok(free)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn guard() -> DeletionGuard {
+        DeletionGuard::new(PathBuf::from("/nonexistent"), true)
+    }
+
+    #[test]
+    fn regression_checks_cost_a_fixed_amount_per_deletion() {
+        const DELETIONS: u32 = 100 * UNPACED_MAX as u32;
+        let (mut guard, mut now, mut read) = (guard(), BootTime::default(), 0);
+        guard.stopped = Some("too many".into());
+        for number in 0..DELETIONS {
+            now = now + 10 * PAUSE_PER_DELETION;
+            guard.add(number.to_string().into_bytes(), Some(true), true, false, now);
+            let is_checked = guard.begin_check(now);
+            read += if is_checked { guard.len() } else { 0 };
+            assert_eq!(guard.is_idle(), is_checked, "the last deletions are not counted yet");
+        }
+        assert!(read < 20 * DELETIONS as usize, "{read}");
+        assert!(guard.begin_check(now + PAUSE_PER_DELETION * DELETIONS));
+    }
+
+    #[test]
+    fn regression_large_removal_is_not_approved_in_parts() {
+        let (mut guard, at) = (guard(), |seconds| BootTime(Duration::from_secs(seconds)));
+        for second in 0..100 {
+            guard.add(second.to_string().into_bytes(), Some(true), true, false, at(second));
+        }
+        assert!(guard.must_wait(at(100), false, Some(at(0))));
+        assert!(!guard.must_wait(at(100), false, Some(at(100))), "the engine keeps up");
+        assert!(!guard.must_wait(at(99) + WAIT_MAX, false, Some(at(0))), "no more were found");
+    }
+
+    #[test]
+    fn renamed_tree_drops_only_its_own_deletions() {
+        let mut guard = guard();
+        for path in ["d", "d.txt", "d/e", "d/e/f", "d0"] {
+            guard.add(path.into(), Some(true), true, false, BootTime::default());
+            guard.allowed.insert(path.into(), true);
+        }
+        guard.forget_tree(b"d");
+        assert!(guard.pending.keys().eq([&b"d.txt"[..], b"d0"]));
+        assert!(guard.pending.keys().eq(guard.allowed.keys()));
     }
 }

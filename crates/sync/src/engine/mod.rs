@@ -3,6 +3,7 @@
 mod changes;
 pub mod deletions;
 mod dispatch;
+mod full_scan;
 pub mod remote_watch;
 
 use crate::error::{Refusal, StepError};
@@ -16,6 +17,7 @@ use dfs_core::BootTime;
 use dfs_core::sync::{Follow, Queue, below};
 use dfs_paths::failure::{Failure, Result, joined};
 use dfs_paths::path::split;
+use full_scan::FullScan;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,6 +69,7 @@ pub struct Engine {
     queue: Queue,
     tasks: JoinSet<Outcomes>,
     scans: JoinSet<(Vec<u8>, Scan)>,
+    full_scan: FullScan,
     /// The pending deletions.
     pub deletions: DeletionGuard,
     /// Renames in flight, from new path to old path.
@@ -115,6 +118,7 @@ impl Engine {
             queue: Queue::default(),
             tasks: JoinSet::new(),
             scans: JoinSet::new(),
+            full_scan: FullScan::Ended(BootTime::default()),
             deletions,
             renaming: BTreeMap::new(),
             blocked: BTreeSet::new(),
@@ -158,6 +162,11 @@ impl Engine {
     /// Whether both sides have been scanned completely.
     pub fn is_scanned(&self) -> bool {
         self.scanned && self.complete
+    }
+
+    /// How long no scan of the whole directory has been running.
+    pub fn time_without_full_scan(&self) -> Duration {
+        self.full_scan.idle_time(self.now())
     }
 
     /// How long the server has been unreachable.
@@ -215,12 +224,14 @@ impl Engine {
                 self.retries.pop_first().filter(|(_, path)| self.problems.contains_key(path));
             retry.into_iter().for_each(|(_, path)| self.queue.add(&path, now, false));
         }
-        if self.is_scanned() && self.unreachable_since.is_none() {
+        if self.is_scanned() && self.unreachable_since.is_none() && self.deletions.begin_check(now)
+        {
+            let next_due = self.queue.next_deadline();
             let calm = self.tasks.is_empty()
                 && self.deferred.is_empty()
                 && self.scans.is_empty()
-                && self.queue.next_deadline().is_none_or(|due| due > now + DELETION_LOOKAHEAD);
-            for (path, last) in self.deletions.approve(&self.sides, now, calm)? {
+                && next_due.is_none_or(|due| due > now + DELETION_LOOKAHEAD);
+            for (path, last) in self.deletions.approve(&self.sides, now, calm, next_due)? {
                 self.queue.add(&path, now, last);
             }
         }
@@ -285,6 +296,8 @@ impl Engine {
         let why = match outcome {
             Ok(Outcome::Synchronized) => {
                 self.initial.remove(&path);
+                // An unused permission must not apply to a later deletion.
+                self.deletions.may_remove(&path);
                 return Ok(());
             }
             // A step is in flight at the source, so nothing is removed yet.
