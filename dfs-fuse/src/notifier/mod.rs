@@ -213,12 +213,13 @@ impl Shared {
         call(finished);
     }
 
-    /// The thread that drops the queued page ranges of one inode.
-    async fn drop_pages(&self, ino: Ino) {
+    /// The thread that drops the queued page ranges of one inode, and then of those that wait.
+    async fn drop_pages(&self, mut ino: Ino) {
         let Some(sink) = self.sink.get() else { return };
         loop {
             let next = self.pages.lock().take(ino);
-            let Some(range) = next else { return };
+            let Some((inode, range)) = next else { return };
+            ino = inode;
             sink.pages(ino, range).await;
             let done = self.pages.lock().dropped(ino);
             call(done);

@@ -325,6 +325,14 @@ mod queue_rules {
             "nothing to do"
         );
 
+        // Ten full batches keep only the entries of the first.
+        for _ in 0..10 {
+            queue.add_batch(many(bound), Vec::new(), Box::new(|| ()), now + DEADLINE);
+        }
+        assert!(queue.take_epoch(now));
+        assert_eq!(count(queue.epoch_raised()), 10);
+        assert!(queue.take_slow().is_none());
+
         // Queued listings have the same limit.
         let listings = |n: u64| (0..n).map(Ino).collect();
         queue.add_batch(Vec::new(), listings(bound as u64), Box::new(|| ()), now + DEADLINE);

@@ -68,14 +68,15 @@ mod tests {
     #[test]
     fn overflow_raises_the_floor_and_forgets_nothing() {
         let mut recent = RecentChanges::default();
-        for i in 1..=REMEMBERED as u64 + 10 {
+        let (count, forgotten) = (10 * REMEMBERED as u64, 9 * REMEMBERED as u64);
+        for i in 1..=count {
             recent.raise(Key::Attr(Ino(i)), Seq(i));
         }
         assert!(recent.newest.len() <= REMEMBERED && recent.order.len() <= REMEMBERED);
-        for i in 1..=REMEMBERED as u64 + 10 {
+        for i in 1..=count {
             assert!(!recent.allows(&Key::Attr(Ino(i)), Seq(i)), "{i}");
         }
-        assert!(!recent.allows(&Key::Attr(Ino(u64::MAX)), Seq(10)));
-        assert!(recent.allows(&Key::Attr(Ino(u64::MAX)), Seq(11)));
+        assert!(!recent.allows(&Key::Attr(Ino(u64::MAX)), Seq(forgotten)));
+        assert!(recent.allows(&Key::Attr(Ino(u64::MAX)), Seq(forgotten + 1)));
     }
 }
