@@ -36,7 +36,8 @@ fn tree_larger_than_the_metadata_cache_stays_correct_and_status_says_so() {
             let find = format!("find tree -type l -size {TARGET_BYTES}c | wc -l");
             let (found, calls) = budget::of(&server, || shell::script(LIMIT, mount.path(), &find));
             assert_eq!(found.trim().parse(), Ok(DIRS * LINKS_PER_DIR));
-            budget::total(&calls)
+            // The free space, which `find` asks for, is cached only for a time.
+            budget::total(&calls) - calls.get("statfs").unwrap_or(&0)
         };
         let [work, notes] = ["home/work", "home/notes"].map(|it| File::open(small.at(it)).unwrap());
 
