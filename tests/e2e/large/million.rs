@@ -21,7 +21,8 @@ fn prepare(local: &Path, copies: u64) {
     let script = format!(
         "cd tree; cp -a 1 2; find 2 -type f -size +2 -exec truncate -s 1024 {{}} +
          for n in $(seq 3 {copies}); do cp -a 2 $n; done
-         git init -q; git -c core.bigFileThreshold=1 -c pack.compression=0 add -f .
+         git init -q; git -c core.compression=0 add -f 1 2; short=$(git write-tree --prefix=2/)
+         for n in $(seq 3 {copies}); do git read-tree --prefix=$n/ $short; done
          git -c user.name=test -c user.email=test@example.org -c gc.auto=0 commit -qm tree
          echo changed >>1/Makefile; rm 2/README; chmod +x 2/Kconfig; echo new >untracked"
     );
