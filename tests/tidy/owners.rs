@@ -59,7 +59,6 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/nameserver/state/authors.rs",
             "dfs-server/src/nameserver/views.rs",
             "crates/storage/src/metadata/cached/cache.rs",
-            "crates/client/src/metadata/prefetch.rs",
             "crates/core/src/prefetch/mod.rs",
             "crates/client/src/content/file/pages.rs",
             "crates/library/src/memory.rs",
