@@ -74,9 +74,12 @@ fn regression_name_server_takes_files_larger_than_its_disk_and_reports_when_that
         let _mounts = [w.mount(&names, "a"), w.mount(&names, "b")];
         let script = "
             head -c 50000000 /dev/urandom >large; cp large a; sync a/large; cmp large b/large
-            fallocate -l $(($(df -k --output=avail disk | tail -1) - 256))K disk/filler
-            dfs health >report || true; rm disk/filler
-            grep 'FAILED.*the disk of the name server is full' report";
+            # The server may release its ballast, and then the disk must be filled again.
+            is_reported() {
+                fallocate -l $(($(df -k --output=avail disk | tail -1) - 256))K disk/filler$try
+                dfs health | grep 'FAILED.*the disk of the name server is full'
+            }
+            eventually is_reported; rm disk/filler*";
         sh(w, &names, script);
     });
 }
