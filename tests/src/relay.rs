@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 const BUFFER_BYTES: usize = 1 << 16;
 /// Reads that a delayed connection holds in each direction, before it stops reading.
 const DELAYED_MAX: usize = 1024;
+/// A client that answers the server's pings is never silent for this long.
+const IDLE_MIN: Duration = Duration::from_secs(30);
 
 /// Forwards connections until the process ends.
 pub struct Relay {
@@ -21,6 +23,7 @@ pub struct Relay {
 #[derive(Default)]
 struct Counts {
     accepted: AtomicU64,
+    ended_in_use: AtomicU64,
     /// Connections with a lower number stay open and forward nothing.
     silent_below: AtomicU64,
 }
@@ -41,11 +44,17 @@ impl Relay {
             for near in listener.incoming().flatten() {
                 let number = counts.accepted.fetch_add(1, Ordering::SeqCst);
                 let Ok(far) = TcpStream::connect(*target.lock().unwrap()) else { continue };
-                for (from, to) in [(&near, &far), (&far, &near)] {
+                for (from, to, is_from_client) in [(&near, &far, true), (&far, &near, false)] {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
                     let counts = counts.clone();
-                    let is_silent = move || number < counts.silent_below.load(Ordering::SeqCst);
-                    std::thread::spawn(move || forward(delay(from, one_way), to, is_silent));
+                    std::thread::spawn(move || {
+                        let is_silent = || number < counts.silent_below.load(Ordering::SeqCst);
+                        let mut last = Instant::now();
+                        let pieces = delay(from, one_way).inspect(|_| last = Instant::now());
+                        forward(pieces, to, is_silent);
+                        let was_in_use = is_from_client && last.elapsed() < IDLE_MIN;
+                        counts.ended_in_use.fetch_add(was_in_use.into(), Ordering::SeqCst);
+                    });
                 }
             }
         });
@@ -60,6 +69,11 @@ impl Relay {
     /// The number of connections so far.
     pub fn accepted(&self) -> u64 {
         self.counts.accepted.load(Ordering::SeqCst)
+    }
+
+    /// The number of connections that have ended, except those that the client had left idle.
+    pub fn ended_in_use(&self) -> u64 {
+        self.counts.ended_in_use.load(Ordering::SeqCst)
     }
 
     /// Silences the open connections. New ones work.

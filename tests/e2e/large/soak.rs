@@ -1,4 +1,4 @@
-//! An ordinary user runs the same programs for an hour, and no connection is ever replaced.
+//! An ordinary user runs the same programs for an hour, and no connection in use is replaced.
 
 use super::{assert_quiet_logs, run, setting, unpack_linux};
 use dfs_tests::relay::Relay;
@@ -76,10 +76,12 @@ fn hour_of_real_programs_causes_no_error_and_no_leak() {
             mount.option("cache_size=256m").option("metadata_cache_size=8m").start()
         });
         let processes = [("server", server.process()), ("a", a.daemon()), ("b", b.daemon())];
-        let (began, mut samples, mut connections) = (Instant::now(), Vec::new(), None);
+        let ended = relay.ended_in_use();
+        let (began, mut samples) = (Instant::now(), Vec::new());
         while began.elapsed() < duration || samples.len() < ROUNDS_MIN {
             assert_eq!(round(&source, [a.path(), b.path()], samples.len()), expected);
-            assert_eq!(relay.accepted(), *connections.get_or_insert(relay.accepted()));
+            // The server closes an idle connection for delegated changes, by design.
+            assert_eq!(relay.ended_in_use(), ended);
             assert_quiet_logs(w);
             samples.push(processes.map(|(_, process)| process.resident_bytes()));
         }
