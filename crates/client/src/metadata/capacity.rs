@@ -64,9 +64,10 @@ impl Capacity {
         self.files() / 4 * 3
     }
 
-    /// The entries that may be fetched ahead of a program.
-    pub(super) fn prefetch_max(self) -> usize {
-        self.files() / 4
+    /// The entries that may be fetched ahead of a program, if the cached inodes take `inode_bytes`
+    /// on average. Long names, link targets and ACLs make them several times larger.
+    pub(super) fn prefetch_max(self, inode_bytes: usize) -> usize {
+        self.files().min(self.bytes / inode_bytes.max(1)) / 4
     }
 
     /// The memory for the names of one directory, in bytes. More would displace their attributes.

@@ -104,7 +104,9 @@ impl Metadata {
 
     /// The entries that may be fetched ahead of a program.
     pub(crate) fn prefetch_max(&self) -> u64 {
-        self.cache().capacity.prefetch_max() as u64
+        let mut cache = self.cache();
+        let inode_bytes = cache.nodes.bytes() / cache.nodes.len().max(1);
+        cache.capacity.prefetch_max(inode_bytes) as u64
     }
 
     pub(crate) fn usage(&self) -> Usage {

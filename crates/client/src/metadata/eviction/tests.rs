@@ -111,6 +111,17 @@ fn longest_listing_enters_a_full_cache_at_the_first_attempt() {
 }
 
 #[test]
+fn regression_prefetched_entries_fit_although_they_are_large() {
+    let (metadata, target) = (cache_of(SMALL), vec![b'x'; 4000]);
+    for ino in (1000..1010).map(Ino) {
+        let attr = Attr { link_target: target.clone(), ..plain_attr(ino, Kind::Symlink) };
+        metadata.store_attr(metadata.stamp(), &promised(1), attr);
+    }
+    let bytes = metadata.prefetch_max() * target.len() as u64;
+    assert!((SMALL / 8..=SMALL / 4).contains(&bytes), "{bytes}");
+}
+
+#[test]
 fn directory_larger_than_the_cache_leaves_room_for_attributes() {
     let metadata = cache_of(SMALL);
     for n in 1000..11_000 {
