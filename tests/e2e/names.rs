@@ -2,6 +2,7 @@
 
 mod model;
 mod removed_directories;
+mod working_directories;
 
 use dfs_tests::budget;
 use dfs_tests::mount::Mount;

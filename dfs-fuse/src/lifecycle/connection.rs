@@ -1,5 +1,6 @@
 //! The connection to the kernel: attaches the driver and the notifier, and serves requests.
 
+use crate::attr::IdMap;
 use crate::cache::location::lock_records;
 use crate::command::cli::MountArgs;
 use crate::driver::{Diagnostics, Driver};
@@ -13,6 +14,7 @@ use crate::metrics::Endpoint;
 use crate::mount::mounting::{self, OwnMount};
 use crate::mount::utab;
 use crate::notifier::Device;
+use crate::process::working_directories;
 use dfs_client::vfs::Vfs;
 use fuser::Session;
 use std::io;
@@ -23,6 +25,7 @@ use std::sync::Arc;
 pub(crate) struct Connection {
     session: Session<Driver>,
     diagnostics: Diagnostics,
+    numbers: IdMap,
 }
 
 impl Connection {
@@ -48,14 +51,15 @@ impl Connection {
             let device = || session.as_fd().try_clone_to_owned();
             busy_poll.attach(device()?);
             let (notifier, path) = (session.notifier(), mountpoint.clone());
-            let mut sink = Device::for_session(notifier, device()?, numbers, recent_inodes, path)
-                .with_events(events.clone());
+            let mut sink =
+                Device::for_session(notifier, device()?, numbers.clone(), recent_inodes, path)
+                    .with_events(events.clone());
             if options.restart {
                 sink.isolate(session.as_fd().as_raw_fd());
             }
             shutdown.notifier.attach(Box::new(sink))?;
             events.iter().try_for_each(|events| events.raise_at(mountpoint.clone()))?;
-            Ok(Connection { session, diagnostics })
+            Ok(Connection { session, diagnostics, numbers })
         };
         start().map_err(|e: io::Error| {
             let why = mounting::explain(&e);
@@ -91,6 +95,10 @@ impl Connection {
         let inherit = |device| shutdown.vfs.inherit_lost_locks(&lock_records()?, device);
         if let Some(Err(error)) = own.device().map(inherit) {
             tracing::warn!(%error, "cannot open the records of locks in the runtime directory");
+        }
+        if let Some(device) = own.device() {
+            let vfs = shutdown.vfs.clone();
+            shutdown.runtime.spawn(working_directories::follow(vfs, self.numbers, device.into()));
         }
         let for_signals = shutdown.clone();
         // A keeper passes its signals on, so one `killall` would count twice.

@@ -3,3 +3,4 @@
 pub mod isolated;
 pub mod mountinfo;
 pub mod task_status;
+pub(crate) mod working_directories;

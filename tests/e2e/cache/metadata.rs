@@ -1,10 +1,11 @@
 //! A tree that is larger than the metadata cache.
 
 use dfs_tests::mount::Mount;
-use dfs_tests::{budget, programs, shell, world};
+use dfs_tests::{budget, programs, shell, wait, world};
 use std::fs::{self, File, Permissions};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(300);
@@ -21,15 +22,17 @@ fn status(mount: &Mount) -> String {
 #[test]
 fn tree_larger_than_the_metadata_cache_stays_correct_and_status_says_so() {
     world::run(LIMIT, |w| {
-        let (source, target) = (w.subdirectory("source"), "x".repeat(TARGET_BYTES));
+        let (server, target) = (w.server(), "x".repeat(TARGET_BYTES));
+        let mut writer = w.mount(&server, "writer");
         for n in 0..DIRS * LINKS_PER_DIR {
-            let dir = source.join(format!("tree/{}", n / LINKS_PER_DIR));
+            let dir = writer.at(&format!("tree/{}", n / LINKS_PER_DIR));
             fs::create_dir_all(&dir).unwrap();
             std::os::unix::fs::symlink(&target, dir.join(n.to_string())).unwrap();
         }
-        fs::create_dir_all(source.join("home/work")).unwrap();
-        fs::write(source.join("home/notes"), "old").unwrap();
-        let server = w.server_builder().arg("--import").arg(source.to_str().unwrap()).start();
+        fs::create_dir_all(writer.at("home/work")).unwrap();
+        fs::create_dir_all(writer.at("other/in")).unwrap();
+        fs::write(writer.at("home/notes"), "old").unwrap();
+        writer.unmount();
         let small = w.mount_builder(&server, "small").option("metadata_cache_size=4m").start();
         let large = w.mount(&server, "large");
         let walk = |mount: &Mount| {
@@ -40,9 +43,13 @@ fn tree_larger_than_the_metadata_cache_stays_correct_and_status_says_so() {
             budget::total(&calls) - calls.get("statfs").unwrap_or(&0)
         };
         let [work, notes] = ["home/work", "home/notes"].map(|it| File::open(small.at(it)).unwrap());
+        let mut command = Command::new("sleep");
+        command.arg("1000").current_dir(small.at("other/in"));
 
-        let calls = [&small, &small, &large, &large].map(walk);
-        assert!(calls[..3].iter().all(|calls| *calls <= 4 * DIRS) && calls[3] == 0, "{calls:?}");
+        let in_large = [&large; 2].map(walk);
+        let program = shell::Running::start(command);
+        let calls = [in_large, [&small; 2].map(walk)].concat();
+        assert!(calls.iter().all(|calls| *calls <= 4 * DIRS) && calls[1] == 0, "{calls:?}");
         assert!(status(&small).contains("raise the mount option metadata_cache_size"));
         assert!(!status(&large).contains("too small"));
 
@@ -53,6 +60,9 @@ fn tree_larger_than_the_metadata_cache_stays_correct_and_status_says_so() {
         fs::remove_file(large.at("home/notes")).unwrap();
         assert!(!small.at("home/notes").exists());
         assert_eq!(std::io::read_to_string(notes).unwrap(), "old");
+        fs::rename(large.at("other/in"), large.at("moved")).unwrap();
+        let has_followed = || program.work_dir() == small.at("moved");
+        wait::until_true(LIMIT / 10, "the working directory to follow the move", has_followed);
         w.say(format!("{DIRS} directories walked twice with each cache: {calls:?} calls"));
     });
 }

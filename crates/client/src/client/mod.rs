@@ -65,6 +65,8 @@ pub struct Client {
     pub(crate) pending: Pending,
     /// Shared by every moved directory that the kernel is about to look up.
     pub(crate) following: Arc<RwLock<()>>,
+    /// Notified when promises on names have ended and new ones can be requested.
+    pub(crate) promises_lost: tokio::sync::Notify,
     /// The runtime for RPCs.
     pub runtime: Handle,
     pub(crate) hooks: OnceLock<Weak<dyn ContentHooks>>,
@@ -136,6 +138,7 @@ impl Client {
             pending: Pending::new(table),
             succession: Succession::default(),
             following: Arc::default(),
+            promises_lost: Default::default(),
             runtime,
             hooks: OnceLock::new(),
         }))

@@ -82,6 +82,7 @@ impl Events for Client {
         let ack = self.succession.hold(v1::Ack { number, open, ..v1::Ack::default() });
         let ack = ack.and_then(|ack| self.ack_when_sent(self.pending.creates.all(), |_| true, ack));
         self.forget_in_kernel(stale, ack);
+        self.promises_lost.notify_one();
         // Open files would otherwise get no invalidations for newer versions.
         if let Some(hooks) = self.hooks() {
             hooks.resumed();
@@ -142,6 +143,7 @@ impl Events for Client {
     }
 
     fn resumed(&self) {
+        self.promises_lost.notify_one();
         self.open_dirs.hold_all();
         if let Some(hooks) = self.hooks() {
             hooks.resumed();
@@ -189,6 +191,9 @@ impl Events for Client {
 
     fn heard(&self, attrs: &[Ino], dirs: &[Ino]) {
         self.metadata.release_confirmed(attrs, dirs);
+        if !dirs.is_empty() {
+            self.promises_lost.notify_one();
+        }
     }
 
     fn open_inodes(&self) -> Vec<Ino> {
@@ -202,6 +207,7 @@ impl Events for Client {
 
     fn attached(&self) {
         self.succession.attached();
+        self.promises_lost.notify_one();
         self.metadata.set_promises_max(self.session.promises_max());
         // The server notifies only connected clients.
         self.quotas_changed();

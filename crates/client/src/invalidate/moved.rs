@@ -4,10 +4,14 @@
 //! getcwd(2) in or below it returns the old path, and fails once the old name has been looked up.
 //! So the new name is looked up as soon as the server has it. After the move, the server sends an
 //! invalidation without names, and the moving client waits for its acknowledgement.
+//!
+//! Only a promise on the old name brings that notice. When promises are lost, the driver has those
+//! above the working directories requested again.
 
 use crate::client::Client;
 use crate::metadata::{Stale, Target};
 use dfs_core::access::Credentials;
+use dfs_core::history::view::is_old;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1::inval_item::What;
@@ -17,9 +21,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Maximum delay of the moving client, because the lookup may be blocked by a waiting program.
 const FOLLOWED: Duration = Duration::from_millis(50);
+/// Lookups of a path, which can change again meanwhile.
+const ATTEMPTS: usize = 3;
 
 /// Whether an invalidation waits for the lookup of moved directories.
 pub(super) fn follows_a_move(push: &v1::Inval) -> bool {
@@ -28,6 +35,31 @@ pub(super) fn follows_a_move(push: &v1::Inval) -> bool {
 }
 
 impl Client {
+    /// Waits until directories that the kernel has may need [`follow_directory`].
+    ///
+    /// [`follow_directory`]: Self::follow_directory
+    #[doc(hidden)]
+    pub async fn until_promises_are_lost(&self) {
+        self.promises_lost.notified().await;
+    }
+
+    /// Makes the kernel look up the current path of a directory, unless promises cover that path.
+    #[doc(hidden)]
+    pub async fn follow_directory(&self, dir: Ino) {
+        for _ in 0..ATTEMPTS {
+            if is_old(dir) || self.metadata.keep_path(dir) {
+                return;
+            }
+            let path = match self.path_of(dir).await {
+                Ok(path) => path,
+                Err(error) => return tracing::debug!(%dir, %error, "cannot follow a directory"),
+            };
+            let (done, looked_up) = oneshot::channel::<()>();
+            self.kernel.look_up(path, Box::new(move || drop(done)));
+            let _ = looked_up.await;
+        }
+    }
+
     /// Invalidates the kernel and acknowledges, once moved directories were looked up.
     pub(super) fn ack_when_followed(self: &Arc<Self>, stale: Stale, ack: Option<v1::Ack>) {
         let client = Arc::clone(self);

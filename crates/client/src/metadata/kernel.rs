@@ -8,6 +8,7 @@ use super::{Key, Metadata, Stale, Target};
 use crate::kernel::StaleEntry;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::callback::Key as Promise;
+use dfs_core::limits::PATH_COMPONENTS;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
@@ -156,6 +157,21 @@ impl Metadata {
     pub(crate) fn inherit_directory(&self, dir: Ino, name: Name, ino: Ino) {
         self.record_location(dir, &name, Target::Present(ino));
         self.cache().evicted.put((dir, name), Reported { directory: Some(ino), attr: None });
+    }
+
+    /// Whether the kernel got every name on the path of `dir` under a promise that still holds, so
+    /// that it will follow their moves. This counts as a use of them.
+    pub(crate) fn keep_path(&self, dir: Ino) -> bool {
+        let cache = &mut *self.cache();
+        let root = cache.locations.root;
+        let parent = |dir: &Ino| {
+            cache.nodes.promote(dir);
+            let (parent, name) = cache.location(*dir)?.clone();
+            let entry = cache.dirs.get(&parent)?.names.get(&name)?;
+            let is_reported = entry.kernel_until > BootTime::default();
+            (is_reported && entry.inode() == Some(*dir)).then_some(parent)
+        };
+        std::iter::successors(Some(dir), parent).take(PATH_COMPONENTS).any(|dir| dir == root)
     }
 
     /// The target of a name as last reported to the kernel.

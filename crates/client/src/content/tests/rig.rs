@@ -182,6 +182,7 @@ impl Rig {
             pending: crate::pending::Pending::new(Default::default()),
             succession: Default::default(),
             following: Default::default(),
+            promises_lost: Default::default(),
             open_dirs: crate::client::OpenDirs::new(&session),
             hooks: OnceLock::new(),
             config,
