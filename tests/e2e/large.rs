@@ -2,6 +2,7 @@
 
 mod million;
 mod soak;
+mod watches;
 
 use dfs_tests::shell;
 use dfs_tests::world::World;

@@ -285,4 +285,12 @@ mod tests {
         assert!(!request(F_UNLCK).unwrap().exclusive);
         assert_eq!(request(99).unwrap_err().code, Code::Invalid);
     }
+
+    #[test]
+    fn latest_locked_inodes_are_remembered_in_bounded_space() {
+        let (mut inodes, count) = (LockedInodes::default(), 10 * REMEMBERED as u64 + 1);
+        (0..count).for_each(|number| inodes.insert(Ino(number)));
+        assert!((count - REMEMBERED as u64..count).all(|number| inodes.contains(Ino(number))));
+        assert!(inodes.recent.len() + inodes.older.len() <= 2 * REMEMBERED);
+    }
 }

@@ -92,6 +92,15 @@ struct PendingReport {
     measurements: u64,
 }
 
+impl PendingReport {
+    fn push(&mut self, copy: v1::Copy) {
+        self.is_lost |= self.copies.len() >= QUEUE_MAX;
+        if !self.is_lost {
+            self.copies.push_back(copy);
+        }
+    }
+}
+
 impl Reporter {
     /// Creates a reporter for `store` that reaches the leader through `peers`.
     pub fn new(leaders: LeaderDiscovery, store: v1::StoreInfo, peers: Peers) -> Reporter {
@@ -176,12 +185,7 @@ impl Reporter {
 
     /// Queues a report of a new replica or tombstone.
     pub fn report(&self, copy: v1::Copy) {
-        let mut pending = self.0.pending.lock();
-        pending.is_lost |= pending.copies.len() >= QUEUE_MAX;
-        if !pending.is_lost {
-            pending.copies.push_back(copy);
-        }
-        drop(pending);
+        self.0.pending.lock().push(copy);
         self.0.more.notify_one();
     }
 
@@ -477,4 +481,14 @@ fn registration_stream(
         }
     });
     ReceiverStream::new(rx)
+}
+
+#[test]
+fn full_queue_of_reports_requires_a_new_registration() {
+    let mut pending = PendingReport::default();
+    for count in 1..=10 * QUEUE_MAX {
+        pending.push(v1::Copy::default());
+        assert_eq!(pending.is_lost, count > QUEUE_MAX);
+    }
+    assert_eq!(pending.copies.len(), QUEUE_MAX);
 }

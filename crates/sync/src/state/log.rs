@@ -46,3 +46,15 @@ impl Log {
         let _ = file.and_then(|mut file| file.write_all(format!("{} {line}\n", now()).as_bytes()));
     }
 }
+
+#[test]
+fn long_log_keeps_its_end_in_two_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, line) = (Log::new(dir.path(), Arc::new(crate::host::ThisHost)), "x".repeat(1 << 16));
+    (0..10 * BYTES_MAX / line.len() as u64).for_each(|_| log.append(&line));
+    log.append("last");
+    assert!(std::fs::read_to_string(&log.file).unwrap().ends_with(" last\n"));
+    let files = dir.path().read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap());
+    let are_bounded = files.map(|file| file.len() < BYTES_MAX + 2 * line.len() as u64);
+    assert_eq!(Vec::from_iter(are_bounded), [true; 2]);
+}

@@ -47,6 +47,18 @@ fn trash_entry(TrashedName { entry, bytes, entries }: TrashedName) -> TrashEntry
     TrashEntry { path, kind, time, remover: removal.remover, bytes, entries }
 }
 
+/// Lists the entries that fit into a reply, oldest first, and counts the others.
+fn trash_reply(newest_first: impl ExactSizeIterator<Item = TrashEntry>) -> TrashRep {
+    let (count, mut bytes) = (newest_first.len(), 0);
+    let fits = |entry: &TrashEntry| {
+        bytes += ENTRY_BYTES + entry.path.len();
+        bytes <= PATH_BYTES_MAX
+    };
+    let mut entries: Vec<_> = newest_first.take_while(fits).collect();
+    entries.reverse();
+    TrashRep { fail: None, omitted: (count - entries.len()) as u64, entries }
+}
+
 impl Services {
     /// Whether the stated user of this peer is an administrator.
     pub(super) fn is_admin(&self, user: &Option<User>) -> bool {
@@ -226,15 +238,7 @@ impl History for Services {
         self.answer("history.list_trash", NOBODY, async {
             let all = Box::pin(self.paths.trash(&self.user(user), &place_from(place)?, recursive))
                 .await?;
-            let (count, mut bytes) = (all.len(), 0);
-            let fits = |entry: &TrashEntry| {
-                bytes += ENTRY_BYTES + entry.path.len();
-                bytes <= PATH_BYTES_MAX
-            };
-            let mut entries: Vec<_> =
-                all.into_iter().rev().map(trash_entry).take_while(fits).collect();
-            entries.reverse();
-            Ok(TrashRep { fail: None, omitted: (count - entries.len()) as u64, entries })
+            Ok(trash_reply(all.into_iter().rev().map(trash_entry)))
         })
         .await
     }
@@ -253,4 +257,13 @@ impl History for Services {
         })
         .await
     }
+}
+
+#[test]
+fn long_trash_lists_the_newest_entries_and_counts_the_others() {
+    let (path, count) = (vec![b'x'; 100], 10 * PATH_BYTES_MAX / 100);
+    let entry = |n| TrashEntry { path: path.clone().into(), bytes: n as u64, ..Default::default() };
+    let reply = trash_reply((0..count).rev().map(entry));
+    assert!(reply.entries.iter().map(|entry| entry.bytes).eq(reply.omitted..count as u64));
+    assert_eq!(reply.entries.len(), PATH_BYTES_MAX / (ENTRY_BYTES + path.len()));
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 /// Most paths that wait for a retry; a scan finds the others. Also bounds the expected writes and
 /// the records that one pass removes.
-const QUEUE_MAX: usize = 100_000;
+const QUEUE_MAX: usize = if cfg!(test) { 1000 } else { 100_000 };
 /// Paths that are settled concurrently.
 const CONCURRENT_PATHS: usize = 16;
 
@@ -216,4 +216,17 @@ impl Namer {
 
 fn log(error: &FsError) {
     tracing::warn!(%error, "cannot maintain the records of files in the file stores");
+}
+
+#[test]
+fn overflow_requests_a_scan_and_keeps_the_newest_expected_writes() {
+    let (queue, count) = (NamingQueue::default(), 10 * QUEUE_MAX as u64);
+    for version in 1..=count {
+        assert_eq!(queue.state.lock().is_scan_due, version > QUEUE_MAX as u64 + 1);
+        queue.retry(format!("/{version}"));
+        queue.expect("/f", version, Vec::new());
+    }
+    assert!(queue.expected("/f", 1).is_none() && queue.expected("/f", count).is_some());
+    let state = queue.state.lock();
+    assert_eq!([state.retries.len(), state.expected.len()], [QUEUE_MAX; 2]);
 }

@@ -20,7 +20,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
 /// Older views than this many end, and are created again under new numbers when they are needed.
-const VIEWS_KEPT: u64 = 65_536;
+const VIEWS_KEPT: u64 = if cfg!(test) { 1024 } else { 65_536 };
 /// Seconds by which a client's clock may be ahead.
 const CLOCK_SLACK: i64 = 2;
 
@@ -156,27 +156,33 @@ async fn view_roots(
 /// Numbers the views that have no number yet. The numbers are durable, as clients keep them.
 async fn add_views(state: &State, mut views: Vec<View>) -> Result<()> {
     let _editing = state.catalog.editing.lock().await;
-    let mut batch = Batch::default();
-    {
+    let batch = {
         let tables = state.catalog.tables();
         views.retain(|view| {
             !tables.view_numbers.contains_key(&(view.point, Ino(view.shown_in)))
                 && tables.points.get(&view.point).is_some_and(Point::is_retained)
         });
-        let key = |count: u64| Table::View.key(&[count % VIEWS_MAX + 1]);
-        // A skip can pass the count at which a view would have ended.
-        let is_free = |count: &u64| !tables.views.contains_key(&(count % VIEWS_MAX + 1));
-        let counts = (tables.view_count..tables.view_count + VIEWS_MAX).filter(is_free);
-        for (count, view) in counts.zip(&views) {
-            batch.records.extend(count.checked_sub(VIEWS_KEPT).map(|old| (key(old), None)));
-            batch.records.insert(key(count), Some(view.to_bytes()));
-            batch.records.insert(Table::ViewCount.key(&[]), Some((count + 1).to_bytes()));
-        }
-    }
+        number_views(&tables, &views)
+    };
     if !batch.is_empty() {
         state.edit(Edit::Records(batch.into(), Default::default())).await?;
     }
     Ok(())
+}
+
+/// The records that give these views the next numbers, and end the oldest ones.
+fn number_views(tables: &Tables, views: &[View]) -> Batch {
+    let mut batch = Batch::default();
+    let key = |count: u64| Table::View.key(&[count % VIEWS_MAX + 1]);
+    // A skip can pass the count at which a view would have ended.
+    let is_free = |count: &u64| !tables.views.contains_key(&(count % VIEWS_MAX + 1));
+    let counts = (tables.view_count..tables.view_count + VIEWS_MAX).filter(is_free);
+    for (count, view) in counts.zip(views) {
+        batch.records.extend(count.checked_sub(VIEWS_KEPT).map(|old| (key(old), None)));
+        batch.records.insert(key(count), Some(view.to_bytes()));
+        batch.records.insert(Table::ViewCount.key(&[]), Some((count + 1).to_bytes()));
+    }
+    batch
 }
 
 /// Leaves out view numbers after a rollback. How many depends on the time, so that two restores of
@@ -188,4 +194,19 @@ pub(super) fn skip_views(tables: &Tables, now: Timestamp, batch: &mut Batch) {
             VIEWS_KEPT + (now.as_nanos() / NANOS_PER_VIEW) as u64 % (VIEWS_MAX - 3 * VIEWS_KEPT);
         batch.records.insert(Table::ViewCount.key(&[]), Some((tables.view_count + gap).to_bytes()));
     }
+}
+
+#[test]
+fn oldest_views_end_and_return_under_new_numbers() {
+    let catalog = crate::nameserver::catalog::Catalog::default();
+    let add = |dir| {
+        let batch = number_views(&catalog.tables(), &[View { point: 1, root: dir, shown_in: dir }]);
+        catalog.apply(&batch, None);
+    };
+    let number = |dir| catalog.tables().view_numbers.get(&(1, Ino(dir))).copied();
+    (1..=10 * VIEWS_KEPT).for_each(add);
+    assert_eq!(catalog.tables().views.len() as u64, VIEWS_KEPT);
+    assert_eq!([number(1), number(10 * VIEWS_KEPT)], [None, Some(10 * VIEWS_KEPT)]);
+    add(1);
+    assert_eq!(number(1), Some(10 * VIEWS_KEPT + 1));
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Most stored objects that are tracked until their uploads end; the audit finds the others.
-const STORED_MAX: usize = 1_000_000;
+const STORED_MAX: usize = if cfg!(test) { 1000 } else { 1_000_000 };
 
 /// The objects that are protected from garbage collection.
 pub struct Uploads {
@@ -302,5 +302,18 @@ mod tests {
         assert!(uploads.is_pinned(name));
         uploads.unpinned(Ino(5), 3);
         assert!(!uploads.is_pinned(name));
+    }
+
+    #[test]
+    fn objects_beyond_the_tracked_ones_are_protected_and_then_left_to_the_audit() {
+        let mut uploads = Uploads::default();
+        let all =
+            || (5..5 + 10 * STORED_MAX as u64).map(|n| ObjectName { ino: Ino(n), born: 7, n: 0 });
+        uploads.begin(7, A, None);
+        all().for_each(|name| uploads.note_stored(name));
+        assert!(all().all(|name| uploads.usage(name) == Usage::Held));
+        uploads.forget(A);
+        assert_eq!(uploads.take_ended().len(), STORED_MAX);
+        assert!(all().all(|name| uploads.usage(name) == Usage::UploadEnded));
     }
 }

@@ -114,7 +114,9 @@ fn budget_drops_the_oldest_history_but_not_that_of_the_last_hour() {
     run(async {
         let mut site = Site::new().await;
         site.server().timeline.configure(|settings| settings.budget = 5 << 19).await.unwrap();
-        for file in ["a", "b", "c", "d"] {
+        // Ten times the budget.
+        let names = Vec::from_iter(b'a'..=b'y');
+        for file in names.chunks(1).flat_map(str::from_utf8) {
             site.program.put(file, &vec![1; 1 << 20]).await;
             site.program.delete(file, false).await.unwrap();
             site.wait(2);
@@ -128,7 +130,7 @@ fn budget_drops_the_oldest_history_but_not_that_of_the_last_hour() {
             ));
             site.wait(2 * HOUR);
         }
-        assert_eq!(left, [&b"abcd"[..], b"cd"]);
+        assert_eq!(left, [&names[..], b"xy"]);
     });
 }
 

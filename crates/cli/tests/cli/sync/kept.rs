@@ -49,6 +49,18 @@ fn deleted_and_replaced_files_are_logged_listed_and_restored() {
 }
 
 #[test]
+fn ten_times_the_keep_size_leaves_the_newest_and_names_the_others() {
+    let world = World::new();
+    let a = Dir::new(&world, "a");
+    // Each takes 8 KiB.
+    (0..50).for_each(|n| a.write(&format!("d/{n}"), "old"));
+    a.once();
+    world.ok("rm -r d");
+    let log = a.sync("--once --confirm --keep-size 40K").stdout;
+    assert_eq!((kept_paths(&a).len(), log.matches("kept version removed").count()), (5, 45));
+}
+
+#[test]
 fn kept_files_expire_by_size_and_age_unless_they_are_open() {
     let world = World::new();
     let a = outdated(&world);

@@ -149,4 +149,15 @@ mod tests {
         let taken = [1, 2, 1000].map(|number| remembered.take(Ino(number), 9));
         assert_eq!(taken, [Pages::All(3), Pages::Mixed, Pages::Of(9)]);
     }
+
+    #[test]
+    fn inodes_that_share_a_mark_are_all_mixed_unless_they_have_a_state() {
+        let mut remembered = PageStates::new(100 * PAGE_BYTES);
+        let removed = || (0..10 * FORGOTTEN_BITS).step_by(1021).map(Ino);
+        remembered.put(Ino(FORGOTTEN_BITS), Pages::All(3));
+        removed().for_each(|ino| remembered.forget(ino));
+        assert!(removed().all(|ino| remembered.take(ino, 9) == Pages::Mixed));
+        assert_eq!(remembered.take(Ino(FORGOTTEN_BITS), 9), Pages::All(3));
+        assert_eq!(remembered.forgotten.len() as u64, FORGOTTEN_BITS / 64);
+    }
 }
