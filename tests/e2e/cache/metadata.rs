@@ -25,7 +25,7 @@ fn tree_larger_than_the_metadata_cache_stays_correct_and_status_says_so() {
         let (server, target) = (w.server(), "x".repeat(TARGET_BYTES));
         let mut writer = w.mount(&server, "writer");
         for n in 0..DIRS * LINKS_PER_DIR {
-            let dir = writer.at(&format!("tree/{}", n / LINKS_PER_DIR));
+            let dir = writer.at(format!("tree/{}", n / LINKS_PER_DIR));
             fs::create_dir_all(&dir).unwrap();
             std::os::unix::fs::symlink(&target, dir.join(n.to_string())).unwrap();
         }
