@@ -12,8 +12,9 @@ const LIMIT: Duration = Duration::from_secs(30);
 fn regression_working_directory_follows_renames_after_a_server_restart() {
     world::run(6 * LIMIT, |w| {
         let (server, a, b) = w.two_mounts();
-        fs::create_dir_all(a.at("up/mid/in")).unwrap();
-        fs::File::open(a.path()).unwrap().sync_all().unwrap();
+        // A mount that has created the directories would learn of the moves through its delegation.
+        fs::create_dir_all(b.at("up/mid/in")).unwrap();
+        fs::File::open(b.path()).unwrap().sync_all().unwrap();
         let mut command = Command::new("sleep");
         command.arg("1000").current_dir(a.at("up/mid/in"));
         let program = Running::start(command);
