@@ -1,6 +1,7 @@
 //! The background tasks of one server: work that no request waits for, and that may be cancelled at
 //! any `await`. Work that must finish after its caller was cancelled does not belong here.
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,12 @@ impl Tasks {
         name: &'static str,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
+        self.spawn_boxed(name, dfs_threads::boxed(work))
+    }
+
+    fn spawn_boxed(&self, name: &'static str, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let tracker = self.by_name.lock().entry(name).or_default().clone();
-        let (stopping, work) = (self.stopping.clone(), Box::pin(work));
+        let stopping = self.stopping.clone();
         tracker.spawn(async move {
             // Biased, so that cancelled work takes no further step.
             tokio::select! {

@@ -48,11 +48,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dfs-tls",
         ],
     ),
-    ("crates/paths", &["dfs-client", "dfs-core", "dfs-proto"]),
+    ("crates/paths", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
     ("crates/sync", &["dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-threads"]),
     (
         "crates/cli",
-        &["dfs-bucket", "dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-sync", "dfs-tls"],
+        &["dfs-bucket", "dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-sync", "dfs-threads", "dfs-tls"],
     ),
     ("crates/library", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
     ("dfs-pfs", &["dfs-library"]),

@@ -252,7 +252,7 @@ impl<'a> GenerationWriter<'a> {
             return Ok(());
         }
         let (sender, mut packs) = mpsc::channel(1);
-        let reader = tokio::task::spawn_blocking(move || {
+        let reader = dfs_threads::spawn_blocking(move || {
             export(path, |pack| drop(sender.blocking_send(pack)), || sender.is_closed())
         });
         self.generation.rows = self.upload(stream::poll_fn(move |cx| packs.poll_recv(cx))).await?;

@@ -68,7 +68,7 @@ impl Memory {
                     drop(apply());
                     std::future::pending().await
                 }
-                Fate::Delayed(delay) => drop(tokio::spawn(async move {
+                Fate::Delayed(delay) => drop(dfs_threads::spawn(async move {
                     sleep(delay).await;
                     drop(apply());
                 })),

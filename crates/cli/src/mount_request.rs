@@ -66,7 +66,7 @@ pub async fn request_all<Q: DaemonRequest>(
 ) -> Vec<(Mount, Result<Q::Reply>)> {
     let spawn = |mount: Mount| {
         let request = request.clone();
-        tokio::spawn(async move { (mount.clone(), request_mount(&mount, request).await) })
+        dfs_threads::spawn(async move { (mount.clone(), request_mount(&mount, request).await) })
     };
     let asked: Vec<_> = mounts.into_iter().map(spawn).collect();
     let mut answers = Vec::new();

@@ -61,10 +61,9 @@ pub(crate) fn begin<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> StartedTask<T> {
     if !is_allowed() {
-        return StartedTask::Running(runtime.spawn(work));
+        return StartedTask::Running(dfs_threads::spawn_on(runtime, work));
     }
-    let mut work: Pin<Box<dyn Future<Output = T> + Send>> =
-        Box::pin(interrupt::scope(Interrupt::default(), work));
+    let mut work = dfs_threads::boxed(interrupt::scope(Interrupt::default(), work));
     // No waker is needed, because the runtime polls the task as soon as it is spawned.
     match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => StartedTask::Ended(Some(output)),

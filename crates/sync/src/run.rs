@@ -176,7 +176,8 @@ impl Run<'_> {
             if self.engine.is_done() {
                 workdir::remove_resumable(&sides.root);
             }
-            self.checkpoint.spawn(async move { Box::pin(maintain(&sides, limits)).await });
+            self.checkpoint
+                .spawn(dfs_threads::boxed(async move { Box::pin(maintain(&sides, limits)).await }));
         }
     }
 

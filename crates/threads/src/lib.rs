@@ -3,6 +3,7 @@
 
 mod compat;
 mod idle;
+mod tasks;
 
 #[doc(hidden)]
 pub use compat::*;
@@ -13,6 +14,7 @@ use std::pin::pin;
 use std::task::ready;
 use std::thread;
 use std::time::Duration;
+pub use tasks::{boxed, spawn, spawn_blocking, spawn_on};
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -44,6 +46,7 @@ impl Threads {
         runtime: &Handle,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
+        let work = boxed(work);
         match self {
             Threads::Many => {
                 let inside = runtime.clone();

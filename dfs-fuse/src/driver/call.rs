@@ -233,7 +233,7 @@ impl PreparedCall<'_> {
         poll_guard.leave();
         driver.resends.as_ref().zip(tracked).inspect(|(resends, it)| resends.waits(it.id));
         let registration = driver.waits.add(waiting);
-        driver.runtime.spawn(async move {
+        dfs_threads::spawn_on(&driver.runtime, async move {
             task.await;
             drop(registration);
         });

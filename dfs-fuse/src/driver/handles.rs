@@ -59,7 +59,7 @@ pub fn flush(call: Call<'_>, fh: u64, owner: u64, reply: ReplyEmpty) {
             return close(&vfs, &all, ino, fh, owner).await;
         }
         all.begin_late_close(ino, owner);
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             vfs.until_serving().await;
             if let Err(error) = close(&vfs, &all, ino, fh, owner).await {
                 tracing::debug!(inode = %ino, %error, "a close has failed after the takeover");
@@ -100,7 +100,7 @@ pub fn release(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
         if !owners.is_empty() && !all.take_flushed(fh) && vfs.may_have_stores(ino) {
             // The kernel limits releases and page writes together, so the reply must not wait.
             owners.iter().for_each(|owner| all.begin_late_close(ino, *owner));
-            tokio::spawn(async move {
+            dfs_threads::spawn(async move {
                 release_unflushed(&vfs, &all, ino, fh, owners.clone()).await;
                 owners.iter().for_each(|owner| all.end_late_close(ino, *owner));
             });
@@ -151,7 +151,7 @@ async fn release_locks(vfs: &Arc<Vfs>, ino: Ino, owner: u64) -> dfs_core::Result
     let released = vfs.release_locks(ino, owner).await;
     if released.as_ref().is_err_and(|error| error.code == Code::Interrupted) {
         let vfs = vfs.clone();
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             if let Err(error) = vfs.release_locks(ino, owner).await {
                 tracing::warn!(inode = %ino, %error, "cannot release the locks of a killed process");
             }

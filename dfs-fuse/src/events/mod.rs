@@ -60,7 +60,7 @@ impl Events {
             (Arc::new(KnownNames::new(vfs.root(), table, true)), Script::default());
         let (backlog, added) = Default::default();
         let events = Arc::new(Events { vfs, known, script, backlog, added });
-        tokio::spawn(events.clone().receive(first));
+        dfs_threads::spawn(events.clone().receive(first));
         Ok(events)
     }
 

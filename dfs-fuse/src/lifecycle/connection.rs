@@ -98,7 +98,10 @@ impl Connection {
         }
         if let Some(device) = own.device() {
             let vfs = shutdown.vfs.clone();
-            shutdown.runtime.spawn(working_directories::follow(vfs, self.numbers, device.into()));
+            dfs_threads::spawn_on(
+                &shutdown.runtime,
+                working_directories::follow(vfs, self.numbers, device.into()),
+            );
         }
         let for_signals = shutdown.clone();
         // A keeper passes its signals on, so one `killall` would count twice.

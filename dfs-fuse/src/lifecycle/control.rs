@@ -107,7 +107,7 @@ impl ControlServer {
                 },
             };
             let control = self.clone();
-            tokio::spawn(async move {
+            dfs_threads::spawn(async move {
                 if let Err(error) = control.serve_connection(stream, authorized).await {
                     tracing::debug!(%error, "control connection closed early");
                 }
@@ -160,8 +160,9 @@ impl ControlServer {
             Ask::CacheCheck(part) => Answer::CacheCheck(vfs.cache_check(part).await?),
             Ask::CacheFetch(part) => {
                 // Calls to the server belong to the client's runtime.
-                let fetching =
-                    self.vfs.client().runtime.spawn(async move { vfs.cache_fetch(part).await });
+                let fetching = dfs_threads::spawn_on(&self.vfs.client().runtime, async move {
+                    vfs.cache_fetch(part).await
+                });
                 Answer::CacheFetch(
                     fetching.await.map_err(|e| FsError::new(Code::Io, e.to_string()))??,
                 )

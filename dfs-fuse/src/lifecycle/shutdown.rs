@@ -104,7 +104,7 @@ impl Shutdown {
             // Run it on the runtime's thread, so that a hung client cannot block this one.
             let (sender, receiver) = std::sync::mpsc::channel();
             let vfs = self.vfs.clone();
-            self.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.runtime, async move {
                 vfs.shutdown().await;
                 let _ = sender.send(());
             });

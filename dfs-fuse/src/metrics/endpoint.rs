@@ -57,7 +57,7 @@ impl Endpoint {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let vfs = vfs.clone();
-                    tokio::spawn(async move {
+                    dfs_threads::spawn(async move {
                         if let Err(error) = serve(stream, &vfs).await {
                             tracing::debug!(%error, "metrics connection closed early");
                         }

@@ -18,7 +18,7 @@ pub(crate) async fn follow(vfs: Arc<Vfs>, numbers: IdMap, device: String) {
         vfs.client().until_promises_are_lost().await;
         tokio::time::sleep(DELAY).await;
         let device = device.clone();
-        for dir in tokio::task::spawn_blocking(move || find(&device)).await.unwrap_or_default() {
+        for dir in dfs_threads::spawn_blocking(move || find(&device)).await.unwrap_or_default() {
             vfs.client().follow_directory(numbers.from_kernel(INodeNo(dir))).await;
         }
     }

@@ -85,7 +85,7 @@ fn serve(
     let notify_later = notify.clone();
     shutdown.before_finish(move || notify_later(tag::STOPPING));
     connection.serve(plan, &shutdown, own, endpoint, || match takeover {
-        Some(takeover) => drop(tokio::spawn(complete(takeover, move || notify(tag::READY)))),
+        Some(takeover) => drop(dfs_threads::spawn(complete(takeover, move || notify(tag::READY)))),
         None => {
             notify(tag::READY);
             reporter.ready();
@@ -154,7 +154,7 @@ fn take_over(
 async fn complete(takeover: Takeover, ready: impl FnOnce() + Send + 'static) {
     let began = Instant::now();
     // A task of its own reports a panic.
-    let error = match tokio::spawn(takeover.complete(ready)).await {
+    let error = match dfs_threads::spawn(takeover.complete(ready)).await {
         Ok(Ok(())) => {
             return tracing::info!(ms = began.elapsed().as_millis() as u64, "took over the mount");
         }

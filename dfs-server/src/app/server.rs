@@ -173,7 +173,7 @@ async fn start(
     let (all, dir) = (options.clone(), data.clone());
     let (checks, background) = ((admission.clone(), bucket.clone()), tasks.clone());
     // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = dfs_threads::spawn_blocking(move || {
         open(&all, &fitness, &dir, checks, objects, settings, &background)
     });
     let server = extend_start(opened).await??;
@@ -288,7 +288,7 @@ async fn security(
     let (address, audit) = (address(options), options.audit.clone());
     let security = Security::open(server.clone(), &dir, &address, &options.given, audit)?;
     let (merging, rows, runtime) = (security.clone(), server.clone(), Handle::current());
-    tokio::task::spawn_blocking(move || merging.store_members_in(rows, runtime)).await??;
+    dfs_threads::spawn_blocking(move || merging.store_members_in(rows, runtime)).await??;
     Ok(Some(security))
 }
 

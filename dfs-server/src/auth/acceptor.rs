@@ -91,7 +91,7 @@ impl Acceptor {
         }
         let uid = stream.peer_cred().ok()?.uid();
         let who =
-            tokio::task::spawn_blocking(move || machine::user(&uid.to_string())).await.ok()?;
+            dfs_threads::spawn_blocking(move || machine::user(&uid.to_string())).await.ok()?;
         let who = who.unwrap_or_else(|_| Credentials::new(uid, uid, Vec::new()));
         Some(Connection::new(Box::new(stream), None, Peer::local(who).into(), None))
     }
@@ -155,7 +155,7 @@ impl Acceptor {
             return Ok((Box::new(stream), Peer::unauthenticated(binding).into()));
         };
         let verifier = authenticator.clone();
-        let known = tokio::task::spawn_blocking(move || verifier.know(&chain, binding));
+        let known = dfs_threads::spawn_blocking(move || verifier.know(&chain, binding));
         match known.await.map_err(|e| FsError::new(Code::Io, e.to_string()))? {
             // A server with a file store of its own calls itself.
             Ok(peer) if peer.is_name_server() => Ok((Box::new(stream), peer)),

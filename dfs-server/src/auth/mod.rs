@@ -56,6 +56,7 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::SECURED_MARKER;
 use dfs_proto::v1::Rights;
+use dfs_threads::spawn_blocking;
 use dfs_tls::{Invitation, Pin, Secret, digest};
 use parking_lot::Mutex;
 use resolver::CurrentCertificate;
@@ -67,7 +68,6 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tls_files::ClientCaVerifier;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tokio_rustls::TlsAcceptor;
 
 /// The file with the server's address, for administrative commands.

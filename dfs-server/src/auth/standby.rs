@@ -52,7 +52,7 @@ impl StandbyMembers {
     pub(crate) async fn refresh(&self, leader: &str) -> Result<bool> {
         let (at_leader, reply) = Box::pin(AtLeader::connect(leader, &self.encrypted)).await?;
         let members = self.members.clone();
-        let refreshed = tokio::task::spawn_blocking(move || match reply.merged {
+        let refreshed = dfs_threads::spawn_blocking(move || match reply.merged {
             true => members.attach(Box::new(at_leader)).map(|()| true),
             false => members.take(records_of(reply)).map(|()| false),
         });

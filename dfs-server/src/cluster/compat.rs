@@ -30,7 +30,7 @@ impl Stores {
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        self.runtime.spawn(async move { sender.send(work.await).is_ok() });
+        dfs_threads::spawn_on(&self.runtime, async move { sender.send(work.await).is_ok() });
         receiver.recv().unwrap_or_else(|_| Err(FsError::new(Code::Io, "the server is stopping")))
     }
 }

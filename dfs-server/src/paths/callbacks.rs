@@ -74,7 +74,7 @@ impl Paths {
         let (send, callbacks) = mpsc::channel(QUEUE);
         let paths = self.clone();
         // The task ends when the receiver is dropped.
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             // Subscribe before reading, so that concurrent changes are not missed.
             let mut changes = paths.server.changes.listen();
             let (mut files, mut begun) = (known.affected_by(None), false);

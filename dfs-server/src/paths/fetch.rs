@@ -162,7 +162,7 @@ impl Paths {
         let (attr, (send, pieces), paths) =
             (held.attr().clone(), mpsc::channel(QUEUE), self.clone());
         // The task ends at the end of the file or when the receiver is dropped.
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             if let Err(error) = paths.send(&held, &send, lock).await {
                 // The receiver may be gone.
                 let _ = send.send(Err(error)).await;

@@ -55,7 +55,7 @@ impl Paths {
             let (send, event) = mpsc::channel(QUEUE);
             let paths = self.clone();
             // The task ends when the receiver is dropped.
-            tokio::spawn(async move {
+            dfs_threads::spawn(async move {
                 let (table, event) = (Table::new(root.ino), WatchEvent::default());
                 let (session, send) = (&session, &send);
                 let (paths, root) = (&paths, root.ino);

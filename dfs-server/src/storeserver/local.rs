@@ -66,7 +66,7 @@ impl LocalReplicas {
     pub(super) fn pages(self: &Arc<Self>) -> mpsc::Receiver<Result<Vec<v1::Copy>>> {
         let (tx, rx) = mpsc::channel(1);
         let me = self.clone();
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let mut after = String::new();
             loop {
                 let from = std::mem::take(&mut after);

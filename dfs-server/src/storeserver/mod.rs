@@ -249,7 +249,7 @@ impl FileStore {
         let permit = self.begin_write().await?;
         // In a task: if the leader fails meanwhile, a written replica must still enter the index.
         let (store, from) = (self.clone(), from.to_owned());
-        let task = tokio::spawn(async move {
+        let task = dfs_threads::spawn(async move {
             let copy = store.fetcher.pull(name, &from, version).await?;
             store.local.put(&copy, false).await?;
             drop(permit);

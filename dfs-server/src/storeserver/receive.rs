@@ -164,7 +164,7 @@ impl FileStore {
             (!is_complete.load(Ordering::Acquire)).then_some(abort)
         });
         let sent = objects::send(self.peers.to(to)?, ReceiverStream::new(passing).chain(abort));
-        Ok((pass, tokio::spawn(sent)))
+        Ok((pass, dfs_threads::spawn(sent)))
     }
 }
 

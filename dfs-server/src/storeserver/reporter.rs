@@ -466,7 +466,7 @@ fn registration_stream(
 ) -> ReceiverStream<v1::RegisterReq> {
     let (tx, rx) = mpsc::channel(1);
     let mut pages = store.pages();
-    tokio::spawn(async move {
+    dfs_threads::spawn(async move {
         let mut first = Some(first);
         while let Some(page) = pages.recv().await {
             let Ok(copies) =

@@ -69,7 +69,7 @@ pub async fn attach(server: &Arc<NameServer>, memory: &Arc<Memory>) -> Result<Ar
             attached => break attached?,
         }
     };
-    tokio::spawn(mirror.clone().run());
+    dfs_threads::spawn(mirror.clone().run());
     let storage = Arc::new(BucketStorage::new(server.clone(), mirror));
     Ok(Collector::new(server.clone(), storage, None, QUARANTINE_RETENTION))
 }

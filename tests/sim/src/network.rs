@@ -90,7 +90,7 @@ pub fn channel(endpoint: Endpoint, dial: impl Fn() -> Dialing + Send + 'static) 
 pub async fn serve(routes: Routes) -> turmoil::Result {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     let (accepted, incoming) = mpsc::channel(1);
-    tokio::spawn(async move {
+    dfs_threads::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let connection = DrainingStream::new(Connection::new(stream, 0.0));
             let connection = MonitoredStream::server(connection, None, &Link::default(), KEEPALIVE);
@@ -168,7 +168,7 @@ impl AsyncWrite for Connection {
             && let Some(mut stream) = self.stream.take()
         {
             let straggler = buf.to_vec();
-            tokio::spawn(async move {
+            dfs_threads::spawn(async move {
                 sleep(STRAGGLE_MAX.mul_f64(fraction())).await;
                 // The server may have closed the connection by now.
                 let _ = stream.write_all(&straggler).await;

@@ -61,7 +61,7 @@ pub async fn run(disk: Arc<Disk>, running: Rc<LiveProcesses>) -> turmoil::Result
     let (store, clock) = (disk.metadata.clone(), Arc::new(Clock(disk.drift)));
     let server = NameServer::start_with(store, objects, clock, settings())?;
     running.serves(&server);
-    tokio::spawn(server.clone().run_timers());
+    dfs_threads::spawn(server.clone().run_timers());
     let collector = match &disk.bucket {
         Some(memory) => Box::pin(bucket::attach(&server, memory)).await?,
         None => Collector::local(server.clone()),
@@ -103,8 +103,8 @@ pub async fn serve(
     if let Some(sharing) = sharing {
         services = services.with_stores(sharing);
     }
-    tokio::spawn(server.timeline.clone().run());
-    tokio::spawn(server.run_compaction());
-    tokio::spawn(collector.run());
+    dfs_threads::spawn(server.timeline.clone().run());
+    dfs_threads::spawn(server.run_compaction());
+    dfs_threads::spawn(collector.run());
     network::serve(services.routes()).await
 }

@@ -106,7 +106,7 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
     let target = Target::of(&args.dir, args.key_file.as_deref())?;
     let (client, options, runtime) = (client.clone(), args.clone(), Handle::current());
     // The runtime thread must keep the connection alive while the disk is busy.
-    let update = tokio::task::spawn_blocking(move || match target {
+    let update = dfs_threads::spawn_blocking(move || match target {
         Some(bucket) => runtime.block_on(Box::pin(bucket.update(&client, &options))),
         None => update::run(&runtime, &client, &options),
     });

@@ -42,7 +42,7 @@ async fn print(client: &Client, path: &TreePath) -> Result<()> {
 pub async fn print_pieces(send: impl AsyncFnOnce(mpsc::Sender<Piece>) -> Result<()>) -> Result<()> {
     let (pieces, received) = mpsc::channel(PIECES_AHEAD);
     // Write on another thread, so that a slow reader cannot stall the connection's keep-alives.
-    let writing = tokio::task::spawn_blocking(move || write(received));
+    let writing = dfs_threads::spawn_blocking(move || write(received));
     let sent = send(pieces).await;
     joined(writing.await).map_err(Failure::from).and(sent)
 }

@@ -158,7 +158,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
 /// Runs the command of a view. Signals from the terminal are left to the command.
 async fn wait_for(view: private::View, server: Option<&Server>) -> Result<ExitStatus> {
     let mut interrupts = listen(SignalKind::interrupt())?;
-    let mut command = tokio::task::spawn_blocking(move || view.run());
+    let mut command = dfs_threads::spawn_blocking(move || view.run());
     // A signal that is passed on to the server thread arrives here again, and must not loop.
     let mut is_echo = false;
     loop {

@@ -70,7 +70,7 @@ pub(crate) async fn run<Q: Call>(
     };
     let mut task = match sends {
         true => direct_send::begin(&client.runtime, work),
-        false => StartedTask::Running(client.runtime.spawn(work)),
+        false => StartedTask::Running(dfs_threads::spawn_on(&client.runtime, work)),
     };
     if follows {
         client.rpc.poll_replies_now();

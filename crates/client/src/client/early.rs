@@ -231,7 +231,7 @@ impl Client {
         }
         let (client, creds) = (Arc::clone(self), creds.clone());
         let Some(budget) = self.metadata.missed_delegation(ino) else { return };
-        let request = self.runtime.spawn(async move {
+        let request = dfs_threads::spawn_on(&self.runtime, async move {
             let wanted = client.metadata.wanted_delegations(ino, budget);
             let (stamp, inos) = (client.metadata.stamp(), wanted.iter().map(|ino| ino.0).collect());
             let reply = match wanted.is_empty() {

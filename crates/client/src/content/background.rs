@@ -65,7 +65,7 @@ impl Content {
         if !removed.is_empty() {
             let content = self.arc();
             let task = async move { content.orphans.drop_unlinked(removed).await };
-            self.services.client.runtime.spawn(task);
+            dfs_threads::spawn_on(&self.services.client.runtime, task);
         }
         let mut expired = Vec::new();
         for ino in self.services.files.watched() {
@@ -132,7 +132,7 @@ impl Content {
             if running.len() >= STOP_CONCURRENCY {
                 results.extend(running.join_next().await.and_then(|joined| joined.ok()));
             }
-            running.spawn_on(task, &self.services.client.runtime);
+            running.spawn_on(dfs_threads::boxed(task), &self.services.client.runtime);
         }
         while let Some(joined) = running.join_next().await {
             results.extend(joined.ok());

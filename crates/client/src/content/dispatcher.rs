@@ -133,7 +133,7 @@ impl Dispatcher {
         let (dispatcher, file) = (self.retain(self), Arc::clone(file));
         match effect {
             Some(Effect::Return) => {
-                self.client.runtime.spawn(async move {
+                dfs_threads::spawn_on(&self.client.runtime, async move {
                     let held = file.lock().readers.committable();
                     if let Some(held) = held {
                         dispatcher.remote.release_grant(file.ino, held.grant, held.fence).await;
@@ -142,7 +142,7 @@ impl Dispatcher {
                 });
             }
             Some(Effect::Disown(grant, fence)) => {
-                self.client.runtime.spawn(async move {
+                dfs_threads::spawn_on(&self.client.runtime, async move {
                     dispatcher.remote.release_grant(file.ino, grant, fence).await
                 });
             }

@@ -75,7 +75,7 @@ impl ContentHooks for Content {
         let hold = Duration::from_millis(recall.hold_ms.into());
         let Some(file) = self.services.files.find_or_mark_released(Ino(recall.ino), fence) else {
             let content = self.arc();
-            self.services.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
                 content.services.remote.release_grant(Ino(recall.ino), grant, fence).await
             });
             return;
@@ -107,7 +107,7 @@ impl ContentHooks for Content {
         if file.lock().appenders > 0 {
             // The next periodic deadline check would be too late.
             let content = self.arc();
-            self.services.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
                 tokio::time::sleep(LEASE_HOLD_MIN_APPEND).await;
                 content.services.dispatcher.tick_file(&file);
             });
@@ -197,7 +197,7 @@ impl ContentHooks for Content {
                 // The attempt drops the file, which would otherwise stay unsaved for a minute.
                 let committer = self.services.dispatcher.retain(&self.committer);
                 let last_attempt = async move { committer.commit_in_background(&file).await };
-                self.services.client.runtime.spawn(last_attempt);
+                dfs_threads::spawn_on(&self.services.client.runtime, last_attempt);
             }
         }
         self.services.files.add_unlinked(ino);

@@ -179,7 +179,7 @@ impl LeaseManager {
         let (creds, append) = (system(), false);
         let lease_request =
             LeaseRequest { creds, nonblock: false, append, opened: true, with_data: false };
-        self.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.client.runtime, async move {
             if let Err(error) = leases.update_append_flag(&file, &lease_request).await {
                 tracing::debug!(ino = %file.ino, %error, "cannot clear the lease's append flag");
             }

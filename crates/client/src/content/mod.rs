@@ -153,7 +153,7 @@ impl Content {
 impl EffectHandler for Content {
     fn spawn(self: Arc<Self>, file: Arc<File>, effect: Effect) {
         let content = Arc::clone(&self);
-        self.services.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.services.client.runtime, async move {
             content.services.client.succession.until_replayed().await;
             match effect {
                 Effect::Request => {}

@@ -86,11 +86,14 @@ impl Content {
 
     /// Starts the timers, and step 8.
     pub(super) fn start_background(&self) {
-        self.services.client.runtime.spawn(run_background(
-            self.me.clone(),
-            self.services.cache.full(),
-            Arc::clone(&self.services.files.wakeups),
-        ));
+        dfs_threads::spawn_on(
+            &self.services.client.runtime,
+            run_background(
+                self.me.clone(),
+                self.services.cache.full(),
+                Arc::clone(&self.services.files.wakeups),
+            ),
+        );
         self.sweep();
     }
 

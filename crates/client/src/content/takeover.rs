@@ -137,7 +137,7 @@ impl Inherited {
             }
             let (content, file, work) = (Arc::clone(content), Arc::clone(file), work.clone());
             let task = async move { content.rescuer.recover_one(&file, &work, None).await };
-            services.client.runtime.spawn(task);
+            dfs_threads::spawn_on(&services.client.runtime, task);
         }
         content.start_background();
         let (this, mut running) = (Arc::new(self), JoinSet::new());
@@ -146,7 +146,9 @@ impl Inherited {
                 running.join_next().await;
             }
             let this = Arc::clone(&this);
-            running.spawn(async move { this.resume_file(ino, &this.open[&ino]).await });
+            running.spawn(dfs_threads::boxed(async move {
+                this.resume_file(ino, &this.open[&ino]).await
+            }));
         }
         running.join_all().await;
     }
@@ -195,7 +197,7 @@ impl Inherited {
     /// The cache may lack mapped pages. Without extents, any remote change would conflict with them.
     fn load_extents_later(&self, file: &Arc<File>) {
         let (content, file) = (Arc::clone(&self.content), Arc::clone(file));
-        self.content.services.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.content.services.client.runtime, async move {
             let (versions, view) = (&content.services.versions, file.view());
             if let Err(error) = versions.load_extents(&file, &view, Range::ALL).await {
                 tracing::debug!(ino = %file.ino, %error, "cannot load the extents");

@@ -247,7 +247,7 @@ impl Client {
         let Some(task) = self.spawn_all(waits) else { return };
         let session = Arc::clone(&self.session);
         session.outbox.delay_ack(number);
-        self.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.runtime, async move {
             let _ = task.await;
             session.outbox.resume_ack(number);
         });
@@ -257,7 +257,7 @@ impl Client {
     fn spawn_all(&self, futures: Vec<BoxFuture<'static, ()>>) -> Option<JoinHandle<()>> {
         let is_needed = !futures.is_empty();
         let all = async move { drop(JoinSet::from_iter(futures).join_all().await) };
-        is_needed.then(|| self.runtime.spawn(all))
+        is_needed.then(|| dfs_threads::spawn_on(&self.runtime, all))
     }
 
     /// Passes one change to the content layer and adds its response to the acknowledgement.
@@ -304,7 +304,7 @@ impl Client {
         self.rpc.poll_replies_now();
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
         let sent = self.send_creates(files);
-        self.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.runtime, async move {
             sent.await;
             changes.wait().await;
             metrics.acks.inc();

@@ -63,7 +63,7 @@ impl Client {
     /// Invalidates the kernel and acknowledges, once moved directories were looked up.
     pub(super) fn ack_when_followed(self: &Arc<Self>, stale: Stale, ack: Option<v1::Ack>) {
         let client = Arc::clone(self);
-        self.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.runtime, async move {
             let followed = tokio::time::timeout(FOLLOWED, client.following.write()).await;
             tracing::debug!(in_time = followed.is_ok(), "moved directories were looked up");
             drop(followed);
@@ -76,7 +76,7 @@ impl Client {
         for dir in dirs {
             let (client, names) = (Arc::clone(self), names.to_vec());
             let lookup_guard = Arc::clone(&self.following).try_read_owned();
-            self.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.runtime, async move {
                 match client.path_after_move(dir, &names).await {
                     Ok(path) => client.kernel.look_up(path, Box::new(move || drop(lookup_guard))),
                     Err(error) => {

@@ -297,7 +297,7 @@ impl Stores {
         loop {
             if let Some(from) = left.pop_front() {
                 let (channel, request) = (self.channel(&from)?, request.clone());
-                running.spawn(async move {
+                running.spawn(dfs_threads::boxed(async move {
                     let begun = async {
                         let mut reading = ObjectReader::start(channel, request).await?;
                         let cut = || FsError::new(Code::Unavailable, "the store sent no data");
@@ -305,7 +305,7 @@ impl Stores {
                         Ok::<_, FsError>((reading, first))
                     };
                     (begun.await, from)
-                });
+                }));
             } else if running.is_empty() {
                 return Err(last);
             }

@@ -78,7 +78,7 @@ impl Users {
         }
         let users = self.clone();
         // The user's lock is held to the end, even if a signal interrupts the wait.
-        let shown = tokio::spawn(async move {
+        let shown = dfs_threads::spawn(async move {
             let _turn = turn;
             users.present_ticket(requester).await
         });
@@ -98,7 +98,7 @@ impl Users {
                 self.state.lock().proven.insert(uid, user.clone());
                 let cache = || bearer.cache.clone().unwrap_or_default().into_vec();
                 self.table.put(Key(Kind::User, uid.into(), gid.into()), cache);
-                tokio::spawn(renew_periodically(Arc::downgrade(self), bearer, lasts));
+                dfs_threads::spawn(renew_periodically(Arc::downgrade(self), bearer, lasts));
                 Ok(user)
             }
             Err(error) if is_transient(&error) => Err(error),
@@ -144,7 +144,7 @@ impl Rpc {
         for (Key(_, uid, gid), cache) in users.table.all::<Vec<u8>>(Kind::User) {
             let cache = (!cache.is_empty()).then(|| OsString::from_vec(cache));
             let bearer = TicketOwner { uid: uid as u32, gid: gid as u32, cache };
-            tokio::spawn(renew_periodically(Arc::downgrade(users), bearer, Duration::ZERO));
+            dfs_threads::spawn(renew_periodically(Arc::downgrade(users), bearer, Duration::ZERO));
         }
     }
 

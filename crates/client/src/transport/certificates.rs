@@ -132,7 +132,7 @@ fn host(server: &str) -> &str {
 pub(crate) async fn on_blocking_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = dfs_threads::spawn_blocking(work).await;
     done.map_err(|error| FsError::new(Code::Io, error.to_string()))?
 }
 

@@ -66,7 +66,9 @@ pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
         if Instant::now() < deadline {
             for host in candidates(server).await?.into_iter().filter(|h| waiting.insert(h.clone()))
             {
-                running.spawn(async { (Box::pin(connect_responsive(&host)).await, host) });
+                running.spawn(dfs_threads::boxed(async {
+                    (Box::pin(connect_responsive(&host)).await, host)
+                }));
             }
         }
         while let Ok(ended) = timeout(RETRY_INTERVAL, running.join_next()).await {

@@ -73,7 +73,7 @@ impl<T: Clone + Send + Sync> Lookups<T> {
         lookup: impl Future<Output = Result<T, String>> + Send + 'static,
     ) -> watch::Receiver<Option<Result<T, String>>> {
         let (sender, result) = watch::channel(None);
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let found = lookup.await;
             if let (Ok(found), Some(entry)) = (&found, self.0.lock().get_mut(&name)) {
                 entry.known = Some(found.clone());
@@ -115,9 +115,9 @@ pub async fn resolve(server: &str) -> io::Result<()> {
     for candidate in candidates(server).await? {
         let uri = Uri::try_from(format!("http://{candidate}")).map_err(io::Error::other)?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        running.spawn(async move {
+        running.spawn(dfs_threads::boxed(async move {
             if host.parse::<IpAddr>().is_ok() { Ok(()) } else { addresses(&host).await.map(drop) }
-        });
+        }));
     }
     let mut last = Ok(());
     while let Some(found) = running.join_next().await {

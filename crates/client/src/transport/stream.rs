@@ -141,7 +141,7 @@ impl CallStream {
         let open_stream =
             Arc::new(OpenStream { calls, waiting: Mutex::default(), quiet: Notify::new() });
         *present = Some(Arc::clone(&open_stream));
-        self.runtime.spawn(self.clone().serve(Arc::clone(&open_stream), queue));
+        dfs_threads::spawn_on(&self.runtime, self.clone().serve(Arc::clone(&open_stream), queue));
         open_stream
     }
 

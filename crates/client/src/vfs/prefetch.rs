@@ -232,7 +232,7 @@ impl ListingPrefetcher {
         let (running, completion) = watch::channel(());
         state.in_flight.insert(dir, completion);
         let (prefetcher, creds) = (Arc::clone(self), creds.clone());
-        self.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.client.runtime, async move {
             if let Err(error) = prefetcher.list(&creds, dir, trigger).await {
                 tracing::debug!(%dir, %error, "cannot prefetch a directory listing");
             }

@@ -24,7 +24,7 @@ pub(super) async fn send(
     if sent.as_ref().is_err_and(is_cut_off) {
         let ino = Ino(request.ino);
         client.locks.unsent.lock().push(request);
-        client.runtime.spawn(keep_resending(Arc::downgrade(client), ino));
+        dfs_threads::spawn_on(&client.runtime, keep_resending(Arc::downgrade(client), ino));
     }
     sent
 }
@@ -35,7 +35,9 @@ pub(super) async fn catch_up(client: &Arc<Client>, ino: Ino) -> Result<()> {
         return Ok(());
     }
     // In a task, so that a signal leaves no request in flight without its turn.
-    let resent = interrupt::wait(client.runtime.spawn(resend(Arc::clone(client), ino))).await?;
+    let resent =
+        interrupt::wait(dfs_threads::spawn_on(&client.runtime, resend(Arc::clone(client), ino)))
+            .await?;
     resent.unwrap_or_else(|error| Err(FsError::new(Code::Io, format!("cannot unlock: {error}"))))
 }
 

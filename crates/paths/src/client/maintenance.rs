@@ -140,7 +140,7 @@ impl Snapshot {
 
     fn send_all(&self, requests: Vec<BackupReq>) {
         let sender = self.requests.clone();
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             for request in requests {
                 if sender.send(request).await.is_err() {
                     return;

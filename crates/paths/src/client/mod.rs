@@ -145,7 +145,7 @@ impl Client {
             // A failed renewal is retried later; some commands run for months.
             let _ = timeout(RENEW_TIMEOUT, Box::pin(transport::renew(server))).await;
             let server = Address::Tcp(server.to_owned());
-            tokio::spawn(async move { transport::keep(&server).await });
+            dfs_threads::spawn(async move { transport::keep(&server).await });
         }
         Ok(Client::new(channel, local::caller(command), direct, pacers))
     }

@@ -59,7 +59,7 @@ async fn attempt(
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.to_owned();
     let write = move || partial::write(&target, kept, &others, || arrived.blocking_recv());
-    let writing = tokio::task::spawn_blocking(write);
+    let writing = dfs_threads::spawn_blocking(write);
     let received = forward(&mut content, pieces, progress).await;
     match (received, joined(writing.await)) {
         (Err(error), Ok(Some(unfinished))) if error.code == Code::Unavailable => {
@@ -77,7 +77,7 @@ pub async fn stream(client: Client, from: TreePath, to: PathBuf, progress: Progr
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.clone();
     let write = move || partial::write_stream(&target, || arrived.blocking_recv());
-    let writing = tokio::task::spawn_blocking(write);
+    let writing = dfs_threads::spawn_blocking(write);
     let received = receive(&mut content, pieces, &progress).await;
     let written = joined(writing.await).map_err(|error| Failure::of_local(&to, &error));
     // The writer's error is the cause of an interrupted transfer, so it takes precedence.

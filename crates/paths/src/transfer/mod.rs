@@ -55,7 +55,7 @@ impl CopyPool {
     ) -> Result<()> {
         let ended = |ended| self.errors.take(joined(ended));
         let slot = self.transfer.slot_beside(bytes, &mut self.copies, ended).await?;
-        self.copies.spawn(async move { slot.end(copy.await) });
+        self.copies.spawn(dfs_threads::boxed(async move { slot.end(copy.await) }));
         Ok(())
     }
 

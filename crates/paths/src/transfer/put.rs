@@ -312,7 +312,7 @@ async fn file(client: Client, pending: PendingUpload, progress: Progress) -> Res
 async fn stream(client: &Client, from: &Path, to: &TreePath, old: Option<Attr>) -> Result<()> {
     let target = Replacement::begin(client, to, old.as_ref(), NewNode::File(None)).await?;
     let path = from.to_owned();
-    let file = joined(tokio::task::spawn_blocking(move || reading::buffer(&path)).await);
+    let file = joined(dfs_threads::spawn_blocking(move || reading::buffer(&path)).await);
     let file = Arc::new(file.map_err(|error| Failure::of_local(from, &error))?);
     let stored = content(client, from, &file, PRIVATE, &target.path, &Progress::none()).await;
     target.end(client, stored).await.map(drop)
@@ -358,7 +358,7 @@ async fn upload(
     let examine = move || {
         Version::of(&same).map(|version| (Announcement::new(same, version.status.len()), version))
     };
-    let (announced, version) = match joined(tokio::task::spawn_blocking(examine).await) {
+    let (announced, version) = match joined(dfs_threads::spawn_blocking(examine).await) {
         Ok(found) => found,
         Err(error) => return Ok(Err(error)),
     };
@@ -366,7 +366,7 @@ async fn upload(
     let (size, mtime) = (version.status.len(), mtime(&version.status));
     let header = Header { size, mode, mtime, if_version: None, empty: None };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = dfs_threads::spawn_blocking(move || {
         let sent = version.send(&file, |piece| {
             progress.add(piece.length());
             pieces.blocking_send(piece).is_ok()

@@ -352,7 +352,7 @@ impl Objects {
     ) -> JoinHandle<Result<()>> {
         let objects = self.clone();
         if self.is_shared() || self.bucket.is_some() {
-            return tokio::spawn(async move {
+            return dfs_threads::spawn(async move {
                 objects.write(name, gather(name, len, chunks).await?).await
             });
         }

@@ -60,10 +60,10 @@ impl Engine {
     /// Starts a scan of a local directory tree.
     pub(super) fn scan(&mut self, from: Vec<u8>) {
         let (sides, watcher) = (self.sides.clone(), self.watcher.clone());
-        self.scans.spawn(self.sides.host.blocking(async move {
+        self.scans.spawn(dfs_threads::boxed(self.sides.host.blocking(async move {
             let below = watcher::scan(&sides.root, &from, &sides.ignore, Some(&watcher));
             (from, below)
-        }));
+        })));
     }
 
     /// Queues every path whose scanned state differs from the journal.

@@ -52,16 +52,16 @@ impl Engine {
             self.attempts.get(&path).map_or(Duration::ZERO, |tries| now.since(tries.since));
         let context = StepContext { last, remove: self.deletions.may_remove(&path), unsettled };
         let sides = self.sides.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn(dfs_threads::boxed(async move {
             let outcome = Box::pin(sync_path(&sides, &path, context)).await;
             vec![(path, outcome)]
-        });
+        }));
     }
 
     /// The paths that the batch leaves get single steps, which also meet and report its errors.
     fn start_batch(&mut self, paths: Vec<Vec<u8>>) {
         let sides = self.sides.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn(dfs_threads::boxed(async move {
             let (_permit, mut done) = (sides.limits.batches.acquire().await, HashSet::new());
             let mut error = Box::pin(sides.sync_batch(&paths, &mut done)).await.err();
             let is_unreachable = matches!(error, Some(StepError::Unreachable));
@@ -74,6 +74,6 @@ impl Engine {
                 None => Ok(Outcome::Again { last: false }),
             };
             paths.iter().map(|path| (path.clone(), outcome(path))).collect()
-        });
+        }));
     }
 }

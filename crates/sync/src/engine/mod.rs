@@ -421,11 +421,11 @@ impl Engine {
     fn rename(&mut self, path: Vec<u8>, from: Vec<u8>, follow: Follow) {
         self.renaming.insert(path.clone(), from.clone());
         let sides = self.sides.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn(dfs_threads::boxed(async move {
             let renamed =
                 sides.access.run(&[&from, &path], || sides.rename(&from, &path, follow)).await;
             vec![(path, renamed.map(|()| Outcome::Again { last: false }))]
-        });
+        }));
     }
 
     /// Queues a path, unless it is ignored.

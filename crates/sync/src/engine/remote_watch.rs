@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Forwards the watch stream until the receiver is dropped. An error reports an interruption.
 pub fn listen(client: Client, remote: TreePath) -> mpsc::Receiver<Result<WatchUpdate>> {
     let (send, update) = mpsc::channel(QUEUE);
-    tokio::spawn(async move {
+    dfs_threads::spawn(async move {
         loop {
             let ended = tokio::select! {
                 ended = forward(&client, &remote, &send) => ended,

@@ -162,8 +162,8 @@ impl Drop for Answers {
         if let Some(mut rest) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime
-                .spawn(async move { while poll_fn(|cx| rest.poll_answer(cx)).await.is_some() {} });
+            let finish = async move { while poll_fn(|cx| rest.poll_answer(cx)).await.is_some() {} };
+            dfs_threads::spawn_on(&runtime, finish);
         }
     }
 }

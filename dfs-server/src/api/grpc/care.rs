@@ -328,7 +328,7 @@ async fn send_delta(backup: &Backup, digests: Vec<u8>, replies: &Replies<BackupR
     let path = backup.metadata_path().to_path_buf();
     // The thread must end if this future is dropped, so it gets a queue that closes then.
     let (parts, mut queued) = mpsc::channel(1);
-    let writer = tokio::task::spawn_blocking(move || {
+    let writer = dfs_threads::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK, Replies::<BackupRep>(parts));
         let written = Database::open(&path).and_then(|new| new.write_delta(&digests, &mut out));
         if let Err(error) = written.and_then(|()| Ok(out.flush()?)) {

@@ -82,7 +82,7 @@ impl Services {
         let counts = self.server.traffic.session(caller.sid);
         let (objects, session) = (self.server.objects.clone(), caller.sid.0);
         // Ends at the end of the object or when the client disconnects.
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let to = tx.clone();
             let piece = move |data: Bytes, crc| {
                 counts.read(data.len() as u64);

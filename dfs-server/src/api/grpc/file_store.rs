@@ -68,7 +68,7 @@ pub fn stream_read(
     let (tx, rx) = mpsc::channel(QUEUE);
     let store = store.clone();
     // Ends at the end of the data or when the client disconnects.
-    tokio::spawn(async move {
+    dfs_threads::spawn(async move {
         let began = count_store_request("file_read");
         let done = async {
             let name = match req.path.as_str() {
@@ -106,7 +106,7 @@ pub fn stream_listing(
 ) -> Response<ReceiverStream<std::result::Result<ListCopiesRep, Status>>> {
     let (tx, rx) = mpsc::channel(QUEUE);
     let store = store.clone();
-    tokio::spawn(async move {
+    dfs_threads::spawn(async move {
         let mut first = match req.names.is_empty() {
             true => Some(store.spawn_blocking(|store| store.describe()).await),
             false => None,
@@ -141,7 +141,9 @@ impl file_store_server::FileStore for StoreService {
             // In a task: if the client goes away, a written replica must still enter the index.
             let store = self.0.clone();
             let task =
-                tokio::spawn(async move { Box::pin(store.receive(first, &mut stream)).await });
+                dfs_threads::spawn(
+                    async move { Box::pin(store.receive(first, &mut stream)).await },
+                );
             task.await.map_err(|_| FsError::new(Code::Unavailable, "the store is stopping"))??;
             Ok(CreateObjectRep::default())
         };

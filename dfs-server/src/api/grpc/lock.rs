@@ -52,7 +52,7 @@ impl Services {
         };
         let paths = self.paths.clone();
         // A disconnect must not cancel the audit record or the wakeup of a committed change.
-        let task = tokio::spawn(async move {
+        let task = dfs_threads::spawn(async move {
             let broken = paths.break_locks(&user, &place).await;
             match &broken {
                 Ok(holders) => {

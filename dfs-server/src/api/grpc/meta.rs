@@ -196,7 +196,7 @@ impl Meta for Services {
         let (tx, rx) = tokio::sync::mpsc::channel(2);
         let services = self.clone();
         // Ends with the listing or when the client disconnects.
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let mut cookie = req.cookie;
             loop {
                 let page = services.page(&req, cookie).await.unwrap_or_else(|error| {

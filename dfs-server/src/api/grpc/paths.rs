@@ -251,7 +251,7 @@ impl Paths for Services {
         let (req, services) = (req.into_inner(), self.clone());
         let (tx, rx) = mpsc::channel(QUEUE);
         // Ends at the end of the file or when the client disconnects.
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let sent = tokio::select! {
                 sent = services.send_file(req, &tx) => sent,
                 // A client that disconnects while it waits for the lock must not get it.

@@ -73,7 +73,7 @@ impl Services {
 async fn detached<T: Send + 'static>(
     check: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
-    let Ok(checked) = tokio::spawn(check).await else {
+    let Ok(checked) = dfs_threads::spawn(check).await else {
         fail!(Unavailable, "the server is stopping")
     };
     checked
@@ -114,7 +114,7 @@ impl Session for Services {
         };
         let queue = match attached {
             Ok((number, queue)) => {
-                tokio::spawn(self.clone().listen(attach, number, stream));
+                dfs_threads::spawn(self.clone().listen(attach, number, stream));
                 queue
             }
             Err(reply) => {

@@ -107,7 +107,7 @@ impl Transfers for Services {
         self.metrics.rpc("transfers.digests");
         let (req, services, (to, replies)) = (req.into_inner(), self.clone(), mpsc::channel(QUEUE));
         // Ends after the last digest or when the client disconnects.
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             if let Err(error) = Box::pin(services.send_digests(req, &to)).await {
                 log_refusal("transfers.digests", 0, &error);
                 // The client may have disconnected.

@@ -227,7 +227,7 @@ pub async fn write(
     match answer {
         Ok(_) => {}
         Err(_) if len.is_some_and(|len| len > DRAINED_FIRST_MAX) => {
-            drop(tokio::spawn(source.discard()))
+            drop(dfs_threads::spawn(source.discard()))
         }
         Err(_) => source.discard().await,
     }

@@ -76,7 +76,7 @@ pub async fn serve(
                 let _ = conn.set_nodelay(true);
                 let (router, stopped, encrypted) =
                     (router.clone(), stopped.clone(), encrypted.clone());
-                tokio::spawn(async move {
+                dfs_threads::spawn(async move {
                     let address = address.ip().to_canonical();
                     match encrypted {
                         None => serve_connection(conn, router, stopped).await,

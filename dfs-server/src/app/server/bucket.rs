@@ -15,9 +15,9 @@ use crate::storage::objects::{BucketObjects, ObjectStore};
 use dfs_bucket::{Bucket, Contents, KeyFile, Volume};
 use dfs_core::{Code, FsError, Result};
 use dfs_threads::Threads;
+use dfs_threads::spawn_blocking;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 /// The pause while the bucket is unavailable.

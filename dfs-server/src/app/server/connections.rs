@@ -69,7 +69,7 @@ impl Listeners {
 
     /// Adds an HTTP server.
     pub fn spawn(&mut self, served: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(served.map(Ok));
+        self.tasks.spawn(dfs_threads::boxed(served.map(Ok)));
     }
 
     /// Serves until a stop signal arrives or a listener fails.
@@ -145,7 +145,7 @@ impl WorkerPool {
             Listen::Tcp(address) => {
                 let listener = bind(*address).await?;
                 let queues = self.serve(listeners, routes);
-                listeners.tasks.spawn(async move {
+                listeners.tasks.spawn(dfs_threads::boxed(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
                     let authenticate = |(stream, address): (TcpStream, SocketAddr)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
@@ -156,7 +156,7 @@ impl WorkerPool {
                     };
                     accept_all(accept, authenticate, queues, stopping).await;
                     Ok(())
-                });
+                }));
             }
             Listen::Unix(path) => {
                 let listener = bind_unix(path)?;
@@ -169,7 +169,7 @@ impl WorkerPool {
                     })?;
                 }
                 let (queues, path) = (self.serve(listeners, routes), path.clone());
-                listeners.tasks.spawn(async move {
+                listeners.tasks.spawn(dfs_threads::boxed(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
                     let authenticate = |(stream, _): (UnixStream, _)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
@@ -181,7 +181,7 @@ impl WorkerPool {
                     // The socket may already have been removed.
                     let _ = std::fs::remove_file(&path);
                     Ok(())
-                });
+                }));
             }
         }
         Ok(())
@@ -195,7 +195,7 @@ impl WorkerPool {
             let incoming = ReceiverStream::new(incoming);
             let served = router.serve_with_incoming_shutdown(incoming, until(listeners.stopped()));
             let served = runtime.spawn(served);
-            listeners.tasks.spawn(async move { Ok(served.await??) });
+            listeners.tasks.spawn(dfs_threads::boxed(async move { Ok(served.await??) }));
             WorkerQueue { runtime: runtime.clone(), sender }
         };
         self.runtimes.iter().map(queue).collect()
@@ -249,7 +249,7 @@ async fn accept_all<S, M>(
             Ok(connection) => {
                 let (authenticated, queue) = (authenticate(connection), &queues[picker.next()]);
                 let sender = queue.sender.clone();
-                queue.runtime.spawn(async move {
+                dfs_threads::spawn_on(&queue.runtime, async move {
                     if let Some(connection) = authenticated.await {
                         // Fails only if the server is stopping.
                         let _ = sender.send(Ok(connection)).await;

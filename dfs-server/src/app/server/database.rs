@@ -49,7 +49,7 @@ pub async fn wait_until_available(
         requirement::check(&store, &data)?;
         recorded.verify(&store, abandon).map(|_| store)
     };
-    let store = extend_start(tokio::task::spawn_blocking(open)).await??;
+    let store = extend_start(dfs_threads::spawn_blocking(open)).await??;
     if Connection::check(bucket.as_ref(), &store).is_err() {
         // The leader may have created the volume since it was read.
         Box::pin(Connection::refresh(bucket)).await?;

@@ -119,10 +119,10 @@ impl Namer {
         // In a task, because the work may wait for a dead mount longer than the store does.
         let (me, store) = (self.clone(), store.to_owned());
         if is_new && !copy.tombstone {
-            let named = tokio::spawn(async move { Box::pin(me.name_new(store, copy)).await });
+            let named = dfs_threads::spawn(async move { Box::pin(me.name_new(store, copy)).await });
             return named.await.map_err(|_| FsError::new(Code::Io, "naming was interrupted"))?;
         }
-        let settled = tokio::spawn(async move { me.settle_or_queue(copy.name).await });
+        let settled = dfs_threads::spawn(async move { me.settle_or_queue(copy.name).await });
         // The task queues what it cannot complete.
         let _ = tokio::time::timeout(REPORT_WAIT, settled).await;
         Ok(())

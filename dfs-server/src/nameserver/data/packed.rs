@@ -27,7 +27,7 @@ impl Packer {
         commit: MountCommit,
     ) -> Result<(Applied, bool)> {
         // The upload must outlast the commit, which goes on if its caller is cancelled.
-        let task = tokio::spawn(async move {
+        let task = dfs_threads::spawn(async move {
             let Ok(ver) = self.uploads.reserve_for(&caller).await else {
                 // The commit finds the reason too, or the reply of an earlier attempt.
                 return self.writer.commit(&caller, commit).await;

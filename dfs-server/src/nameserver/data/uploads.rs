@@ -297,7 +297,7 @@ impl UploadManager {
         bytes: Bytes,
     ) -> Result<JoinHandle<Result<()>>> {
         let (admission, state) = (self.admit(name, bytes.len() as u64).await?, self.state.clone());
-        Ok(tokio::spawn(async move {
+        Ok(dfs_threads::spawn(async move {
             let (_admission, began) = (admission, Instant::now());
             loop {
                 match state.objects.write(name, bytes.clone()).await {

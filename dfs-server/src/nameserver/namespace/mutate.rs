@@ -111,7 +111,7 @@ impl Mutator {
             Arrival::Run { may_be_repeat } => may_be_repeat,
         };
         let this = self.clone();
-        let task = tokio::spawn(async move {
+        let task = dfs_threads::spawn(async move {
             let sid = caller.sid;
             let answer = this.run_once(caller, mutation, may_be_repeat).await;
             let plain = answer.as_ref().map(|applied| applied.outcome.clone());

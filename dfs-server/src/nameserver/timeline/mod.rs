@@ -151,7 +151,7 @@ impl Timeline {
             sleep(PAUSE).await;
             counting.try_join_next();
             if counting.is_empty() && !self.state.catalog.tables().quotas.is_empty() {
-                counting.spawn(self.clone().count_and_pause());
+                counting.spawn(dfs_threads::boxed(self.clone().count_and_pause()));
             }
             if let Err(error) = Box::pin(self.maintain()).await
                 && !matches!(error.code, Code::Grace(_) | Code::Retry(_) | Code::NotSupported)

@@ -90,7 +90,7 @@ impl Paths {
     ) -> Result<Restored> {
         let paths = self.clone();
         let turn = self.restores.of(user.who.uid).lock_owned().await;
-        let task = tokio::spawn(async move {
+        let task = dfs_threads::spawn(async move {
             let _turn = turn;
             paths.restore(&user, (&place, to.as_ref()), source).await
         });

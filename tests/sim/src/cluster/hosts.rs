@@ -85,14 +85,14 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     let settings = Settings { followed: true, ..server::settings() };
     let server = NameServer::start_with(database, objects, clock, settings)?;
     site.running.serves(&server);
-    tokio::spawn(server.clone().run_timers());
+    dfs_threads::spawn(server.clone().run_timers());
     if let Some(reason) = rolled_back {
         server.history.suspend_deletion(&reason).await?;
     }
     let cluster = Cluster::lead(server.clone(), replicas, address(&name), peers()).await?;
-    tokio::spawn(cluster.clone().run_repair());
-    tokio::spawn(cluster.clone().keep_records());
-    tokio::spawn(cluster.clone().keep_balanced());
+    dfs_threads::spawn(cluster.clone().run_repair());
+    dfs_threads::spawn(cluster.clone().keep_records());
+    dfs_threads::spawn(cluster.clone().keep_balanced());
     let storage = storage(&server, Some(&cluster));
     let collector = Collector::new(server.clone(), storage, Some(witnesses), QUARANTINE_RETENTION);
     server::serve(server, collector, Some(ClusterState { cluster, keeper: None, lead: Some(lead) }))
@@ -109,7 +109,7 @@ pub async fn file_store(site: Rc<Site>, name: String) -> turmoil::Result {
     let reporter = Reporter::new(leaders, info, peers());
     let keeper = FileStore::new(address(&name), objects, copies, reporter, machine::THREADS);
     keeper.load_index()?;
-    tokio::spawn(keeper.clone().keep_reporting());
+    dfs_threads::spawn(keeper.clone().keep_reporting());
     network::serve(StoreService(keeper).routes()).await
 }
 

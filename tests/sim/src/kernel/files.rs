@@ -192,7 +192,7 @@ impl Kernel {
         }
         // RELEASE is asynchronous.
         let kernel = self.clone();
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let _ = kernel.vfs.release(opened.fh);
             if lock.is_some() {
                 let _ = kernel.vfs.release_locks(ino, opened.fh).await;

@@ -58,7 +58,7 @@ async fn write(
 ) -> Result<()> {
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let (target, kept) = (path.to_owned(), SyncedAttrs { mode: 0o600, ..SyncedAttrs::default() });
-    let writing = tokio::task::spawn_blocking(move || {
+    let writing = dfs_threads::spawn_blocking(move || {
         partial::write(&target, kept, &Attributes::default(), || arrived.blocking_recv())
     });
     let sent = send(pieces).await;

@@ -97,7 +97,7 @@ impl Committer {
         if unsaved || idle && !self.orphans.has_names(file.ino) {
             let (committer, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
             let task = async move { committer.closed(&file, unsaved).await };
-            self.services.client.runtime.spawn(task);
+            dfs_threads::spawn_on(&self.services.client.runtime, task);
         }
     }
 

@@ -165,7 +165,12 @@ impl Committer {
         if let Some(EarlyClose { sent, .. }) = early {
             return self.run_for_close(file, &sent, work).await.map(|done| done.unwrap_or(true));
         }
-        match self.services.client.wait_for_save(self.services.client.runtime.spawn(work)).await? {
+        match self
+            .services
+            .client
+            .wait_for_save(dfs_threads::spawn_on(&self.services.client.runtime, work))
+            .await?
+        {
             Ok(result) => result,
             Err(e) => Err(FsError::new(Code::Io, format!("a commit failed: {e}"))),
         }

@@ -61,7 +61,7 @@ impl Committer {
         }
         for batch in ready.chunks(self.services.remote.releases_per_call()) {
             let (committer, batch) = (self.services.dispatcher.retain(self), batch.to_vec());
-            self.services.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
                 let leases: Vec<_> = batch.iter().map(|(file, held)| (file.ino, *held)).collect();
                 committer.services.remote.release_leases(&leases).await;
                 batch.iter().for_each(|(file, _)| committer.returned(file));

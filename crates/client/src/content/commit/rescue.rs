@@ -81,7 +81,7 @@ impl Rescuer {
             let rescuer = self.services.dispatcher.retain(self);
             let own = commits.get(&file.ino).map(|own| own.version);
             let task = async move { rescuer.recover_one(&file, &work, own).await };
-            self.services.client.runtime.spawn(task);
+            dfs_threads::spawn_on(&self.services.client.runtime, task);
         }
         Ok(())
     }

@@ -171,7 +171,7 @@ impl CommitSender {
     fn reserve_inodes(&self) {
         let Some(age) = self.services.client.pending.creates.refill_generation() else { return };
         let client = Arc::clone(&self.services.client);
-        self.services.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.services.client.runtime, async move {
             let request = v1::ReserveReq { caller: None, count: RESERVED_PER_REQUEST };
             let reply = client.call(&Credentials::root(), request).await;
             let reply = reply.inspect_err(|error| tracing::debug!(%error, "cannot reserve inodes"));
@@ -188,7 +188,7 @@ impl CommitSender {
             return;
         }
         let sender = self.services.dispatcher.retain(self);
-        self.services.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.services.client.runtime, async move {
             let creates = &sender.services.client.pending.creates;
             loop {
                 let pause = if creates.is_paused(sender.services.client.clock.now()) {
@@ -225,7 +225,9 @@ impl CommitSender {
     /// Sends a deferred create in a task that continues if the caller stops waiting.
     pub(crate) fn spawn_deferred_create(self: &Arc<Self>, ino: Ino) -> JoinHandle<Result<()>> {
         let sender = self.services.dispatcher.retain(self);
-        self.services.client.runtime.spawn(async move { sender.send_create_only(ino, None).await })
+        dfs_threads::spawn_on(&self.services.client.runtime, async move {
+            sender.send_create_only(ino, None).await
+        })
     }
 
     /// Prepares the removal of a file's name. Returns true if its create failed and is abandoned;

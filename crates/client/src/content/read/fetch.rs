@@ -167,7 +167,7 @@ impl Fetcher {
             let (fetcher, view) = (self.services.dispatcher.retain(self), Arc::clone(view));
             let task =
                 async move { fetcher.fetch_parts(&view, &parts, slot).await.map(|()| parts) };
-            running.spawn_on(task, &self.services.client.runtime);
+            running.spawn_on(dfs_threads::boxed(task), &self.services.client.runtime);
         }
         while let Some(ended) = running.join_next().await {
             done(claim, ended)?;
@@ -219,7 +219,7 @@ impl Fetcher {
                 let (slot, fetcher) =
                     (transfer.slot(part.range.len()).await, self.services.dispatcher.retain(self));
                 let fetch = async move { Ok((part, slot.end(fetcher.read_part(part).await)?)) };
-                running.push_back(self.services.client.runtime.spawn(fetch));
+                running.push_back(dfs_threads::spawn_on(&self.services.client.runtime, fetch));
             }
         }
         while !running.is_empty() {

@@ -124,7 +124,7 @@ impl Reader {
         }
         let (reader, file, view) =
             (self.services.dispatcher.retain(self), Arc::clone(&handle.file), Arc::clone(view));
-        self.services.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.services.client.runtime, async move {
             if let Err(error) = reader.fetcher.fetch_once(&file, &view, next).await {
                 // The reader retries and gets the error itself.
                 tracing::debug!(ino = %file.ino, %error, "cannot read ahead");

@@ -56,7 +56,7 @@ impl Prefetcher {
         let missing = !view.working.is_in_index() && !view.working.missing(whole).is_empty();
         if missing && whole.end <= CHECKSUM_BLOCK {
             let (prefetcher, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
-            self.services.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
                 if let Err(error) = prefetcher.fetcher.ensure(&file, &view, whole).await {
                     // The reader retries and gets the error itself.
                     tracing::debug!(ino = %file.ino, %error, "cannot fetch an opened file");
@@ -88,7 +88,7 @@ impl Prefetcher {
         drop(history);
         if !chosen.is_empty() {
             let fetch = self.fetch_all(chosen);
-            self.services.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
                 // A reader of one of them fetches it again.
                 if let Err(error) = fetch.await {
                     tracing::debug!(%dir, %error, "cannot prefetch files");
@@ -111,7 +111,7 @@ impl Prefetcher {
                 let slot = transfer.slot(batch.iter().map(|one| one.size).sum()).await;
                 let worker = prefetcher.services.dispatcher.retain(&*prefetcher);
                 let task = async move { worker.fetch_batch(batch, slot).await };
-                running.spawn_on(task, &prefetcher.services.client.runtime);
+                running.spawn_on(dfs_threads::boxed(task), &prefetcher.services.client.runtime);
             }
             join_all(running).await
         }
@@ -156,7 +156,7 @@ impl Prefetcher {
                         let fetcher = self.services.dispatcher.retain(&self.fetcher);
                         let task =
                             async move { fetcher.fetch(&one.file, &one.view, &one.claim).await };
-                        running.spawn_on(task, &self.services.client.runtime);
+                        running.spawn_on(dfs_threads::boxed(task), &self.services.client.runtime);
                     }
                     Ok(_) => {}
                     Err(error) => {

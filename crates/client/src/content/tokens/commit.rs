@@ -118,7 +118,7 @@ impl TokenCommitter {
             let client = Arc::clone(&self.client);
             let write =
                 async move { slot.end(client.rpc.create_object(&system(), name, bytes).await) };
-            running.spawn_on(write, &self.client.runtime);
+            running.spawn_on(dfs_threads::boxed(write), &self.client.runtime);
         }
         try_join_all(running).await?;
         Ok((born, extents))

@@ -101,7 +101,7 @@ impl Tokens {
                             client.rpc.read_object_pieces(&creds, ino, name, from, range.len());
                         Ok((range, slot.end(read.await)?))
                     };
-                    running.spawn_on(read, &self.client.runtime);
+                    running.spawn_on(dfs_threads::boxed(read), &self.client.runtime);
                 }
             }
         }
@@ -138,7 +138,7 @@ impl Tokens {
         }
         let (tokens, file) = (Arc::clone(self), Arc::clone(access.file));
         let (creds, mode, range) = (access.creds.clone(), access.mode, access.range);
-        self.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.client.runtime, async move {
             let access = Access { file: &file, creds: &creds, mode, range };
             if let Err(error) = tokens.fetch_claims(access, claims).await {
                 // The reader retries and gets the error itself.
@@ -190,7 +190,7 @@ impl Tokens {
                             tokens.fill(&claim, range, &slot.end(read.await)?);
                             Ok(())
                         };
-                        running.spawn_on(read, &self.client.runtime);
+                        running.spawn_on(dfs_threads::boxed(read), &self.client.runtime);
                     }
                 }
             }

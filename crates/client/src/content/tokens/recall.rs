@@ -37,7 +37,7 @@ impl Tokens {
         wanted: Range,
     ) {
         let (tokens, file) = (Arc::clone(self), Arc::clone(file));
-        self.client.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.client.runtime, async move {
             let range = match has_token(&file, id).await {
                 true => tokens.surrender(&file, id, wanted).await,
                 false => Range::ALL,
@@ -56,7 +56,7 @@ impl Tokens {
             if timeout(DROP_PAGES_MAX, &mut dropped).await.is_err() {
                 file.state().late_drops += 1;
                 let file = Arc::clone(file);
-                self.client.runtime.spawn(async move {
+                dfs_threads::spawn_on(&self.client.runtime, async move {
                     let _ = dropped.await;
                     file.state().late_drops -= 1;
                 });
@@ -123,7 +123,7 @@ impl Tokens {
             // The token may have been revoked.
             state.late_drops += 1;
             let (tokens, file) = (Arc::clone(self), Arc::clone(file));
-            self.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.client.runtime, async move {
                 tokens.drop_pages(&file, Range::ALL).await;
                 file.state().late_drops -= 1;
                 tokens.release_until_confirmed(file.ino, id, Range::ALL).await;
@@ -144,9 +144,9 @@ impl Tokens {
 
     pub(super) fn release_later(self: &Arc<Self>, ino: Ino, id: GrantId, range: Range) {
         let tokens = Arc::clone(self);
-        self.client
-            .runtime
-            .spawn(async move { tokens.release_until_confirmed(ino, id, range).await });
+        dfs_threads::spawn_on(&self.client.runtime, async move {
+            tokens.release_until_confirmed(ino, id, range).await
+        });
     }
 
     /// Outlasts the timeout of a soft mount, because the server revokes no token of a live session.

@@ -119,7 +119,10 @@ impl Tokens {
         });
         (unsaved.written_at, unsaved.is_copied) = (written_at, false);
         if !std::mem::replace(&mut state.has_timer, true) {
-            self.client.runtime.spawn(Arc::clone(self).flush_periodically(Arc::clone(file)));
+            dfs_threads::spawn_on(
+                &self.client.runtime,
+                Arc::clone(self).flush_periodically(Arc::clone(file)),
+            );
         }
         true
     }
@@ -183,32 +186,35 @@ impl Tokens {
     ) -> Result<()> {
         let (tokens, file, creds) = (Arc::clone(self), Arc::clone(file), write.creds.clone());
         let (data, durable) = (Bytes::copy_from_slice(write.data), write.durable);
-        let task = self.client.runtime.spawn(within_request(async move {
-            let required = token::required(Mode::Write, range, permit.size);
-            let under = {
-                let state = file.state();
+        let task = dfs_threads::spawn_on(
+            &self.client.runtime,
+            within_request(async move {
+                let required = token::required(Mode::Write, range, permit.size);
+                let under = {
+                    let state = file.state();
+                    let is_valid = state.generation == permit.generation;
+                    if is_valid { state.cache.write_tokens(required) } else { Vec::new() }
+                };
+                let runs = vec![(range.start, data.clone())];
+                let committed = tokens.committer.commit(&file, &creds, under, runs, durable).await;
+                let mut state = file.state();
                 let is_valid = state.generation == permit.generation;
-                if is_valid { state.cache.write_tokens(required) } else { Vec::new() }
-            };
-            let runs = vec![(range.start, data.clone())];
-            let committed = tokens.committer.commit(&file, &creds, under, runs, durable).await;
-            let mut state = file.state();
-            let is_valid = state.generation == permit.generation;
-            if is_valid && committed.is_ok() {
-                state.cache.committed(range);
-                state.cache.touch(range);
-                if range.len() <= CACHED_MAX {
-                    state.cache.fill(range.start, &data);
+                if is_valid && committed.is_ok() {
+                    state.cache.committed(range);
+                    state.cache.touch(range);
+                    if range.len() <= CACHED_MAX {
+                        state.cache.fill(range.start, &data);
+                    }
                 }
-            }
-            drop(state);
-            if is_valid && committed.is_err() {
-                tokens.doubt(&file);
-            }
-            drop(permit);
-            tokens.retire_and_evict(&file);
-            committed
-        }));
+                drop(state);
+                if is_valid && committed.is_err() {
+                    tokens.doubt(&file);
+                }
+                drop(permit);
+                tokens.retire_and_evict(&file);
+                committed
+            }),
+        );
         joined(self.client.wait_for_save(task).await?)
     }
 
@@ -219,7 +225,7 @@ impl Tokens {
             return Ok(());
         }
         let (tokens, file) = (Arc::clone(self), Arc::clone(file));
-        let task = self.client.runtime.spawn(async move {
+        let task = dfs_threads::spawn_on(&self.client.runtime, async move {
             let _lock = file.ranges.lock_all().await;
             tokens.flush_locked(&file).await
         });

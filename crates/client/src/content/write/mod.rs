@@ -163,7 +163,7 @@ impl Writer {
         tracing::warn!(path = self.services.client.metadata.named(handle.file.ino), %error, "cannot apply a buffered write yet");
         if error.code == Code::NoSpace {
             let writer = self.services.dispatcher.retain(self);
-            self.services.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
                 let room = writer.space.force_room(JOURNAL_ROOM).await;
                 if let Err(error) = room.and_then(|()| working.apply_buffered()) {
                     tracing::warn!(path = writer.services.client.metadata.named(working.ino()), %error, "cannot apply a buffered write");

@@ -62,10 +62,10 @@ impl Parts {
         let (upload, crc) = (self.upload.clone(), crc32c::crc32c(&data));
         let request = SendPartReq { upload, number: self.sent, data, crc };
         let mut server = self.server.clone();
-        self.running.spawn(async move {
+        self.running.spawn(dfs_threads::boxed(async move {
             let reply = server.send_part(request).await;
             slot.end(decode(reply)).map(drop)
-        });
+        }));
         call.send(UploadReq { part: self.sent, ..UploadReq::default() }).await
     }
 

@@ -16,11 +16,11 @@ use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 use dfs_proto::blocks::{self, Digest, Hasher};
 use dfs_proto::v1::{DigestsRep, DigestsReq, Place};
+use dfs_threads::spawn_blocking;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
 /// A smaller file is transferred whole, which saves a round trip.
 pub const DELTA_MIN: u64 = 256 << 10;

@@ -230,7 +230,7 @@ impl Connection {
                 other => other,
             }
         })?;
-        let driver = tokio::spawn(driver).abort_handle();
+        let driver = dfs_threads::spawn(driver).abort_handle();
         Ok(Connection { client, driver, prepared: None, changed_rows: None })
     }
 

@@ -85,7 +85,7 @@ impl PostgresStore {
         })?;
         let primary = Primary { endpoint: found.endpoint, generation: 0 };
         let database = Arc::new(Database::new(address, primary));
-        thread.handle.spawn(monitor::run(database.clone(), found.connection));
+        dfs_threads::spawn_on(&thread.handle, monitor::run(database.clone(), found.connection));
         let cookie_key = match found.contents {
             Contents::Ready { cookie_key, .. } => cookie_key.into(),
             _ => OnceLock::new(),
@@ -152,7 +152,7 @@ impl PostgresControl {
     /// Makes all calls fail after `delay`, so that an outage cannot keep the process from stopping.
     pub fn close_after(&self, delay: Duration) {
         let database = self.database.clone();
-        self.runtime.spawn(async move {
+        dfs_threads::spawn_on(&self.runtime, async move {
             tokio::time::sleep(delay).await;
             database.enter(State::Closed);
         });
@@ -178,7 +178,7 @@ impl IoThread {
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let (sender, result) = mpsc::sync_channel(1);
-        self.handle.spawn(async move { drop(sender.send(work.await)) });
+        dfs_threads::spawn_on(&self.handle, async move { drop(sender.send(work.await)) });
         let wait = || result.recv().unwrap_or_else(|_| Err(database::stopping()));
         match Handle::try_current().map(|caller| caller.runtime_flavor()) {
             Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(wait),

@@ -250,7 +250,7 @@ impl BucketObjects {
         let turn = timeout(TURN_WAIT, self.turn(name)).await.map_err(busy)?;
         let (this, work, (reply, replied)) =
             (self.clone(), Box::pin(work(self.clone())), oneshot::channel());
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let (_turn, _slot) = (turn, this.0.transfers.acquire().await);
             let done = work.await;
             // The caller may have given up.

@@ -156,7 +156,7 @@ impl Services {
         let (services, (replies, stream)) = (self.clone(), mpsc::channel(QUEUE));
         let reservation = Reservation::current();
         let reservation = reservation.unwrap_or_else(|| Reservation::new(self.memory.clone()));
-        tokio::spawn(reservation.scope(async move {
+        dfs_threads::spawn(reservation.scope(async move {
             let is_resuming = AtomicBool::new(false);
             let work = Box::pin(services.receive_upload(requests, link, &replies, &is_resuming));
             let cancelled = async {
@@ -219,7 +219,7 @@ impl Services {
     pub(super) fn spawn_download(&self, requests: Streaming<DownloadReq>) -> Replies<DownloadRep> {
         self.metrics.rpc("paths.download");
         let (services, (replies, stream)) = (self.clone(), mpsc::channel(QUEUE));
-        tokio::spawn(async move {
+        dfs_threads::spawn(async move {
             let sent = tokio::select! {
                 sent = services.send_parts(requests, &replies) => sent,
                 () = replies.closed() => return,

@@ -93,7 +93,7 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
     let mut stopped = http.stopped.clone();
     let archive = Archive { http, dir, encoder: Encoder::new(), chunks: chunks.clone() };
     // The task ends with the archive, the connection or the server.
-    tokio::spawn(async move {
+    dfs_threads::spawn(async move {
         let written = tokio::select! {
             written = Box::pin(archive.write(selected)) => written,
             () = chunks.closed() => Ok(()),

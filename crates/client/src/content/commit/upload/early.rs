@@ -43,7 +43,7 @@ impl Uploader {
             state.batch = Some(Arc::clone(&batch));
             batch.progress.lock().running += 1;
             let (uploader, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
-            self.services.client.runtime.spawn(async move {
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
                 Box::pin(uploader.upload_stripe(&file, &batch, stripe, slot)).await;
             });
         }

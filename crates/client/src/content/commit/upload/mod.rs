@@ -72,7 +72,9 @@ impl Uploader {
         if !is_refused && let Some(used_spare) = self.services.files.spares.take_for(file) {
             let request = v1::NewUploadReq { used_spare, ..request };
             let uploader = self.services.dispatcher.retain(self);
-            self.services.client.runtime.spawn(async move { uploader.report_spare(request).await });
+            dfs_threads::spawn_on(&self.services.client.runtime, async move {
+                uploader.report_spare(request).await
+            });
             return Ok(used_spare);
         }
         // The server grants nothing for a file whose create is still deferred.
@@ -160,7 +162,7 @@ impl Uploader {
             let ranges = ranges.clone();
             let task =
                 async move { slot.end(uploader.upload_one(&view, name, ranges, &sent).await) };
-            running.spawn_on(task, &self.services.client.runtime);
+            running.spawn_on(dfs_threads::boxed(task), &self.services.client.runtime);
         }
         try_join_all(running).await?;
         Ok(extents)
@@ -202,7 +204,7 @@ impl Uploader {
                 client.progress(grant.0, sent.fetch_add(1, Ordering::Relaxed) + 1);
             }
         };
-        self.services.client.runtime.spawn(report).abort_handle()
+        dfs_threads::spawn_on(&self.services.client.runtime, report).abort_handle()
     }
 
     /// No object crosses a multiple of this many bytes.

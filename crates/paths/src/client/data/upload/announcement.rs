@@ -34,7 +34,7 @@ impl Announcement {
         base: Vec<Digest>,
         block: u64,
     ) -> Result<()> {
-        let mut comparing = tokio::task::spawn_blocking(move || self.changed_bytes(&base, block));
+        let mut comparing = dfs_threads::spawn_blocking(move || self.changed_bytes(&base, block));
         let data_bytes = loop {
             match timeout_at(call.keepalive_at, &mut comparing).await {
                 Ok(changed) => break joined(changed).unwrap_or(0),
