@@ -9,6 +9,7 @@ pub mod backup;
 pub mod blocks;
 pub mod bulk;
 pub mod call;
+mod codec;
 pub mod convert;
 pub mod event;
 pub mod fail;

@@ -17,7 +17,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
     ("fuser", &["crates/cli/src/txn/overlay/fuse.rs", "dfs-fuse/src/"]),
     ("globset", &["dfs-server/src/paths/list.rs"]),
-    ("http_body", &["proto/src/bulk/reader.rs", "proto/src/bulk/body.rs"]),
+    ("http_body", &["proto/src/bulk/reader.rs", "proto/src/bulk/body.rs", "proto/src/codec.rs"]),
     (
         "hyper_util",
         &[
@@ -119,6 +119,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "proto/src/bulk/mod.rs",
             "proto/src/bulk/reader.rs",
             "proto/src/bulk/body.rs",
+            "proto/src/codec.rs",
             "proto/src/mount.rs",
             "crates/client/src/handover/",
             "crates/client/src/session/resume.rs",
