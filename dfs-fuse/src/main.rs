@@ -9,6 +9,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    dfs_core::version::set_commit(option_env!("DFS_COMMIT"));
     let arguments = Vec::from_iter(std::env::args_os());
     let result = restart::command(&arguments).unwrap_or_else(|| match cli::parse(arguments)? {
         Invocation::Help => {
