@@ -2,41 +2,7 @@
 //!
 //! A module that has kept its path has the aliases for its own items.
 
-/// Defines deprecated methods that call another method, of the same type or of one of its fields.
-macro_rules! forward {
-    ($type:ty: $(fn $old:ident($($arg:ident: $kind:ty),*) -> $result:ty = $($new:ident).+;)+) => {
-        #[doc(hidden)]
-        impl $type {$(
-            #[deprecated]
-            pub fn $old(&self, $($arg: $kind),*) -> $result {
-                self.$($new).+($($arg),*)
-            }
-        )+}
-    };
-    ($type:ty: $(
-        async fn $old:ident($($arg:ident: $kind:ty),*) -> $result:ty = $($new:ident).+;
-    )+) => {
-        #[doc(hidden)]
-        impl $type {$(
-            #[deprecated]
-            pub async fn $old(&self, $($arg: $kind),*) -> $result {
-                self.$($new).+($($arg),*).await
-            }
-        )+}
-    };
-}
-
-/// Defines deprecated modules under their old names.
-macro_rules! old_modules {
-    ($(mod $name:ident { $($item:item)* })+) => {$(
-        #[deprecated]
-        #[doc(hidden)]
-        pub mod $name { $($item)* }
-    )+};
-}
-
 mod methods;
-mod nameserver;
 
 pub use crate::api::http;
 pub use crate::app::{cli, server};
@@ -141,18 +107,24 @@ pub fn current_log_filter(filter: &str) -> String {
         let (module, rest) = longest.unwrap_or(("", part));
         current.extend([CRATE, module, rest]);
     }
-    with_storage_crate(&current)
+    with_other_crates(&current)
 }
 
-/// The storage layer logs as `dfs_storage`, but filters treat it as `dfs_server::storage`.
-fn with_storage_crate(filter: &str) -> String {
-    let filter = filter.replace("dfs_server::storage", "dfs_storage");
+/// Layers in other crates log under those crates' names, but filters treat them as modules of
+/// `dfs_server`.
+fn with_other_crates(filter: &str) -> String {
+    let mut filter = filter.replace("dfs_server::storage", "dfs_storage");
+    for module in ["clock", "nameserver", "paths", "request_memory", "tasks", "timers"] {
+        filter =
+            filter.replace(&format!("dfs_server::{module}"), &format!("dfs_nameserver::{module}"));
+    }
     let inherited = filter
         .split(',')
         .filter_map(|directive| directive.trim().strip_prefix("dfs_server"))
         .filter(|rest| rest.is_empty() || rest.starts_with(['=', '[']));
     // The last directive for a target applies, so an explicit one overrides an inherited one.
-    inherited.flat_map(|rest| ["dfs_storage", rest, ","]).chain([&*filter]).collect()
+    let inherited = inherited.map(|rest| format!("dfs_nameserver{rest},dfs_storage{rest},"));
+    inherited.collect::<String>() + &filter
 }
 
 #[test]
@@ -166,11 +138,16 @@ fn log_filters_of_earlier_releases_select_the_same_code() {
 }
 
 #[test]
-fn log_filters_for_the_server_select_the_storage_crate() {
+fn log_filters_for_the_server_select_its_other_crates() {
     for (given, current) in [
-        ("dfs_server", "dfs_storage,dfs_server"),
-        ("warn, dfs_server=debug", "dfs_storage=debug,warn, dfs_server=debug"),
-        ("dfs_server[op]=debug", "dfs_storage[op]=debug,dfs_server[op]=debug"),
+        ("dfs_server", "dfs_nameserver,dfs_storage,dfs_server"),
+        ("warn, dfs_server=debug", "dfs_nameserver=debug,dfs_storage=debug,warn, dfs_server=debug"),
+        (
+            "dfs_server[op]=debug",
+            "dfs_nameserver[op]=debug,dfs_storage[op]=debug,dfs_server[op]=debug",
+        ),
+        ("dfs_server::paths=debug", "dfs_nameserver::paths=debug"),
+        ("dfs_server::nameserver::leases", "dfs_nameserver::nameserver::locks::leases"),
         ("dfs_server::storage::objects=debug", "dfs_storage::objects=debug"),
         ("dfs_server::filestore=debug", "dfs_storage::objects=debug"),
         ("dfs_server::metastore::sqlite::moment", "dfs_storage::metadata::sqlite::snapshot"),
@@ -180,5 +157,5 @@ fn log_filters_for_the_server_select_the_storage_crate() {
     }
     let except_storage = current_log_filter("dfs_server::storage=off,dfs_server=debug");
     let parsed = dfs_logs::filter(&except_storage, &[]).unwrap();
-    assert_eq!(parsed.to_string(), "dfs_storage=off,dfs_server=debug");
+    assert_eq!(parsed.to_string(), "dfs_nameserver=debug,dfs_storage=off,dfs_server=debug");
 }

@@ -6,8 +6,8 @@
 //! | Layer | Owns |
 //! |---|---|
 //! | [`storage`] | the data directory, the metadata and the objects (the crate `dfs-storage`) |
-//! | [`nameserver`] | sessions, the namespace, cache coherence and locks |
-//! | [`paths`] | file operations for clients without a mount |
+//! | [`nameserver`] | sessions, the namespace, cache coherence and locks (`dfs-nameserver`) |
+//! | [`paths`] | file operations for clients without a mount (`dfs-nameserver`) |
 //! | [`auth`] | TLS, the CA, members, capabilities and the audit log |
 //! | [`storeserver`] | the file store role: chain writes, the replica index, gossip and scrubbing |
 //! | [`coordination`] | leader election and the cluster's shared keys |
@@ -20,42 +20,24 @@
 //! | [`api`] | gRPC and HTTP |
 //! | [`app`] | arguments, startup, listeners and shutdown |
 
-/// Returns an `FsError` with this `Code` and a formatted message.
-macro_rules! fail {
-    ($code:ident, $($text:tt)+) => {
-        return Err(dfs_core::FsError::new(dfs_core::Code::$code, format!($($text)+)))
-    };
-}
-
-/// Like `fail!`, unless the condition holds.
-macro_rules! require {
-    ($condition:expr, $($error:tt)+) => {
-        if !$condition {
-            fail!($($error)+);
-        }
-    };
-}
+#[macro_use]
+extern crate dfs_nameserver;
 
 pub mod api;
 pub mod app;
 pub mod auth;
 pub mod bucket;
-pub mod clock;
 pub mod cluster;
-#[macro_use]
 mod compat;
 pub mod coordination;
 pub mod gc;
 pub mod identity;
 pub mod maintenance;
 pub mod metrics;
-pub mod nameserver;
-pub mod paths;
-mod request_memory;
 pub mod storeserver;
-mod tasks;
-pub mod timers;
 
 #[doc(hidden)]
 pub use compat::*;
+pub use dfs_nameserver::{clock, nameserver, paths, timers};
+use dfs_nameserver::{request_memory, tasks};
 pub use dfs_storage as storage;

@@ -40,14 +40,14 @@ fn main() -> ExitCode {
         }
     };
     let filter = dfs_server::current_log_filter(&options.log);
-    let filter =
-        match dfs_logs::filter(&filter, &["dfs_core", "dfs_logs", "dfs_server", "dfs_storage"]) {
-            Ok(filter) => filter,
-            Err(why) => {
-                eprintln!("dfs-server: --log {} {why}", options.log);
-                return ExitCode::from(2);
-            }
-        };
+    let ours = ["dfs_core", "dfs_logs", "dfs_nameserver", "dfs_server", "dfs_storage"];
+    let filter = match dfs_logs::filter(&filter, &ours) {
+        Ok(filter) => filter,
+        Err(why) => {
+            eprintln!("dfs-server: --log {} {why}", options.log);
+            return ExitCode::from(2);
+        }
+    };
     if let Err(error) = dfs_logs::start_as(options.log_format, filter, options.log_file.as_deref())
     {
         let path = options.log_file.unwrap_or_default();

@@ -18,6 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/tls", &["dfs-core"]),
     ("crates/bucket", &["dfs-core", "dfs-proto", "dfs-threads"]),
     ("crates/storage", &["dfs-bucket", "dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
+    ("crates/nameserver", &["dfs-core", "dfs-proto", "dfs-storage", "dfs-threads"]),
     (
         "dfs-server",
         &[
@@ -25,6 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dfs-core",
             "dfs-logs",
             "dfs-metrics",
+            "dfs-nameserver",
             "dfs-oracle",
             "dfs-proto",
             "dfs-storage",

@@ -3,7 +3,7 @@
 use crate::assert_none;
 use crate::source::{code, files, line_of, read, test_files, without_tests};
 
-const SOURCE: &str = "dfs-server/src/";
+const SOURCES: [&str; 2] = ["crates/nameserver/src/", "dfs-server/src/"];
 /// Modules that every layer may import.
 const EVERYWHERE: [&str; 4] = ["clock", "request_memory", "tasks", "timers"];
 /// Parts that must not import each other, although the order would allow it.
@@ -24,9 +24,9 @@ fn layers_of_the_server_import_only_lower_ones() {
     let all = files(".rs");
     let (tests, mut findings) = (test_files(&all), Vec::new());
     for file in all.iter().filter(|file| !tests.contains(&file.path.as_str())) {
-        let Some(path) = file.path.strip_prefix(SOURCE) else { continue };
+        let Some(path) = SOURCES.iter().find_map(|it| file.path.strip_prefix(it)) else { continue };
         let module = path.split(['/', '.']).next().unwrap_or_default();
-        if ["compat", "lib", "main"].contains(&module) {
+        if ["compat", "lib", "macros", "main"].contains(&module) {
             continue;
         }
         let rank = layers.iter().position(|layer| *layer == module);

@@ -10,8 +10,8 @@ const FACADES: &[(&str, &str)] = &[
     ("crates/client/src/content", "Content"),
     ("crates/client/src/vfs", "Vfs"),
     ("dfs-server/src/api/grpc", "Services"),
-    ("dfs-server/src/nameserver", "NameServer"),
-    ("dfs-server/src/paths", "Paths"),
+    ("crates/nameserver/src/nameserver", "NameServer"),
+    ("crates/nameserver/src/paths", "Paths"),
 ];
 
 #[test]
