@@ -26,7 +26,7 @@ impl Mirror {
         let corrupt = if verify { writer.verify_shared().await? } else { 0 };
         let (stream, first) = {
             let mut log = self.log.lock().await;
-            log.growth = (0, 0);
+            (log.segments_since_base, log.bytes_since_base) = (0, 0);
             (log.stream, log.next)
         };
         self.add_snapshot(&mut writer).await?;

@@ -25,8 +25,10 @@ pub(super) struct Log {
     pub(super) next: u64,
     /// The segment before it, with its checkpoint, until it is in the bucket.
     unsent: Option<(Arc<Batch>, u64)>,
-    /// The segments and bytes since the last base began, and the size of that base.
-    pub(super) growth: (u64, u64),
+    /// The growth of the log since the last base began.
+    pub(super) segments_since_base: u64,
+    pub(super) bytes_since_base: u64,
+    /// The size of that base.
     pub(super) base_bytes: u64,
     pub(super) marker: EndMarker,
 }
@@ -83,8 +85,11 @@ impl Mirror {
         log.marker.write(&self.volume, owner).await?;
         (log.unsent, self.progress.lock().unsent) = (None, None);
         self.progress.lock().sent = (stream, segment);
-        log.growth = (log.growth.0 + 1, log.growth.1 + bytes.len() as u64);
-        if log.growth.0 > SEGMENTS_MAX || log.growth.1 > log.base_bytes.max(BYTES_MIN) {
+        log.segments_since_base += 1;
+        log.bytes_since_base += bytes.len() as u64;
+        if log.segments_since_base > SEGMENTS_MAX
+            || log.bytes_since_base > log.base_bytes.max(BYTES_MIN)
+        {
             self.base_wanted.notify_one();
         }
         Ok(())
