@@ -1,7 +1,7 @@
 //! Tracks which ranges of a working file are cached and which are unsaved.
 //!
 //! Pure bookkeeping, shared by the live file and journal replay. Invariants: `present` is the
-//! disjoint union of unsaved data, holes, loose bytes and checksummed pieces; nothing lies past
+//! disjoint union of unsaved data, holes, unsummed bytes and checksummed pieces; nothing lies past
 //! `size`; every byte from `min_size` to `size` is present, because the base version lacks it.
 
 use super::sums::{Mismatch, RangeSum, Sums};
@@ -27,14 +27,14 @@ pub struct FileMap {
     /// Bytes known to be zero; they are never read from disk.
     pub holes: RangeSet,
     /// Clean bytes adjacent to unsaved ones, which have no entry in `sums` until the next commit.
-    pub loose: RangeSet,
-    /// Checksums of loose remainders, computed at the write that left them and keyed by offset.
+    pub unsummed: RangeSet,
+    /// Checksums of unsummed remainders, computed at the write that left them and keyed by offset.
     /// They are never merged, so that the next write invalidates few.
-    pub left: BTreeMap<u64, RangeSum>,
+    pub remainder_sums: BTreeMap<u64, RangeSum>,
     /// Checksums of the other clean bytes.
     pub sums: Sums,
     /// Checksums of unsaved bytes, as far as they are known. They are verified before a commit.
-    pub fresh: Sums,
+    pub dirty_sums: Sums,
     /// Number of bytes in `dirty` that are not holes.
     pub dirty_bytes: u64,
 }
@@ -78,44 +78,47 @@ impl FileMap {
 
     /// Extends `range` to checksum boundaries.
     pub fn uncut(&self, range: Range) -> Range {
-        let left = self.left_in(range).into_iter().map(|known| known.range);
-        left.chain([self.fresh.uncut(range)]).fold(self.sums.uncut(range), |all, part| {
-            Range::new(all.start.min(part.start), all.end.max(part.end))
-        })
+        let remainders = self.remainder_sums_in(range).into_iter().map(|known| known.range);
+        remainders
+            .chain([self.dirty_sums.uncut(range)])
+            .fold(self.sums.uncut(range), |all, part| {
+                Range::new(all.start.min(part.start), all.end.max(part.end))
+            })
     }
 
     /// The clean bytes among `bytes`, which begin at `start`, that do not match their checksums.
     pub fn clean_mismatches(&self, start: u64, bytes: &[u8]) -> Vec<Mismatch> {
-        let left = self.left_in(Range::of_len(start, bytes.len() as u64)).into_iter();
+        let remainders =
+            self.remainder_sums_in(Range::of_len(start, bytes.len() as u64)).into_iter();
         let mut all = self.sums.mismatches(start, bytes);
-        all.extend(left.filter_map(|known| known.mismatch(start, bytes)));
+        all.extend(remainders.filter_map(|known| known.mismatch(start, bytes)));
         all
     }
 
-    /// `range` was written. Pieces it cuts must have been verified: their rest becomes loose.
+    /// `range` was written. Pieces it cuts must have been verified: their rest becomes unsummed.
     pub fn wrote(&mut self, range: Range) {
         if range.end > self.size {
             self.resized(self.size.max(range.start));
             self.size = self.size.max(range.end);
         }
         self.remove_sums(range);
-        self.fresh.remove(range);
+        self.dirty_sums.remove(range);
         self.dirty_bytes += range.len() - self.dirty_data(range);
         self.holes.remove(range);
         self.present.insert(range);
         self.dirty.insert(range);
     }
 
-    /// Like [`wrote`](FileMap::wrote), with checksums of the data and of the loose remainders.
-    pub fn wrote_known(&mut self, range: Range, bytes: &[RangeSum], left: Vec<RangeSum>) {
+    /// Like [`wrote`](FileMap::wrote), with checksums of the data and of the unsummed remainders.
+    pub fn wrote_known(&mut self, range: Range, bytes: &[RangeSum], remainders: Vec<RangeSum>) {
         self.wrote(range);
-        self.fresh.add_known(bytes);
-        self.left_over(left);
+        self.dirty_sums.add_known(bytes);
+        self.add_remainder_sums(remainders);
     }
 
-    /// Checksums of loose bytes that a change has left over.
-    pub fn left_over(&mut self, left: Vec<RangeSum>) {
-        self.left.extend(left.into_iter().map(|known| (known.range.start, known)));
+    /// Checksums of unsummed bytes that a change has left over.
+    pub fn add_remainder_sums(&mut self, remainders: Vec<RangeSum>) {
+        self.remainder_sums.extend(remainders.into_iter().map(|known| (known.range.start, known)));
     }
 
     /// `range` was set to zero; it lies inside the file. Cut pieces as for `wrote`.
@@ -125,14 +128,14 @@ impl FileMap {
         self.dirty_bytes -= range.len();
     }
 
-    /// The size was set. Pieces it cuts must have been verified: their rest becomes loose.
+    /// The size was set. Pieces it cuts must have been verified: their rest becomes unsummed.
     pub fn resized(&mut self, size: u64) {
         if size < self.size {
             let gone = Range::new(size, u64::MAX);
             self.remove_sums(gone);
-            self.fresh.remove(gone);
+            self.dirty_sums.remove(gone);
             self.dirty_bytes -= self.dirty_data(gone);
-            for set in [&mut self.present, &mut self.dirty, &mut self.holes, &mut self.loose] {
+            for set in [&mut self.present, &mut self.dirty, &mut self.holes, &mut self.unsummed] {
                 set.remove(gone);
             }
             self.min_size = self.min_size.min(size);
@@ -155,16 +158,16 @@ impl FileMap {
         self.holes.insert(gap);
     }
 
-    /// Loose bytes at `start` were read and get their checksum.
+    /// Unsummed bytes at `start` were read and get their checksum.
     pub fn summed(&mut self, start: u64, bytes: &[u8]) {
-        self.forget_loose(Range::of_len(start, bytes.len() as u64));
+        self.forget_unsummed(Range::of_len(start, bytes.len() as u64));
         self.sums.add(start, bytes);
     }
 
-    /// Moves the known checksums of loose bytes into `sums`.
-    pub fn sum_left_over(&mut self) {
-        for known in std::mem::take(&mut self.left).into_values() {
-            self.loose.remove(known.range);
+    /// Moves the known checksums of unsummed bytes into `sums`.
+    pub fn sum_add_remainder_sums(&mut self) {
+        for known in std::mem::take(&mut self.remainder_sums).into_values() {
+            self.unsummed.remove(known.range);
             self.sums.add_known(&[known]);
         }
     }
@@ -178,7 +181,7 @@ impl FileMap {
                 self.present.remove(piece);
             }
             self.sums.remove(part);
-            self.forget_loose(part);
+            self.forget_unsummed(part);
             for set in [&mut self.present, &mut self.holes] {
                 set.remove(part);
             }
@@ -198,9 +201,9 @@ impl FileMap {
         for range in cleaned.iter() {
             self.dirty.remove(range);
             for part in self.holes.gaps(range) {
-                self.loose.insert(part);
-                for known in self.fresh.take(part) {
-                    self.loose.remove(known.range);
+                self.unsummed.insert(part);
+                for known in self.dirty_sums.take(part) {
+                    self.unsummed.remove(known.range);
                     self.sums.add_known(&[known]);
                 }
             }
@@ -219,8 +222,8 @@ impl FileMap {
     /// Adopts a range of the base that [`may_keep`](FileMap::may_keep) allows.
     pub fn kept(&mut self, known: RangeSum) {
         self.present.insert(known.range);
-        self.loose.insert(known.range);
-        self.left_over(vec![known]);
+        self.unsummed.insert(known.range);
+        self.add_remainder_sums(vec![known]);
     }
 
     /// The evictable clean ranges, in order.
@@ -253,27 +256,27 @@ impl FileMap {
         self.dirty.within(range).map(|part| part.len() - holes(part)).sum()
     }
 
-    /// Removes the checksummed pieces that overlap `range`; their parts outside it become loose.
+    /// Removes the checksummed pieces that overlap `range`; their parts outside it become unsummed.
     fn remove_sums(&mut self, range: Range) {
         for piece in self.sums.partly(range) {
-            self.loose.insert(piece);
+            self.unsummed.insert(piece);
         }
-        self.forget_loose(range);
+        self.forget_unsummed(range);
         self.sums.remove(range);
     }
 
-    /// `range` is not loose any more.
-    fn forget_loose(&mut self, range: Range) {
-        self.loose.remove(range);
-        for known in self.left_in(range) {
-            self.left.remove(&known.range.start);
+    /// `range` is not unsummed any more.
+    fn forget_unsummed(&mut self, range: Range) {
+        self.unsummed.remove(range);
+        for known in self.remainder_sums_in(range) {
+            self.remainder_sums.remove(&known.range.start);
         }
     }
 
-    /// The checksums of loose bytes with a byte in `range`.
-    pub fn left_in(&self, range: Range) -> Vec<RangeSum> {
+    /// The checksums of unsummed bytes with a byte in `range`.
+    pub fn remainder_sums_in(&self, range: Range) -> Vec<RangeSum> {
         let mut all = Vec::new();
-        for known in self.left.range(..range.end).rev().map(|(_, known)| known) {
+        for known in self.remainder_sums.range(..range.end).rev().map(|(_, known)| known) {
             if known.range.end <= range.start {
                 break;
             }
@@ -292,7 +295,7 @@ mod tests {
         pub fn check(&self) {
             let mut all = RangeSet::new();
             let unsaved = self.dirty.iter().flat_map(|r| self.holes.gaps(r));
-            let parts = unsaved.chain(self.holes.iter()).chain(self.loose.iter());
+            let parts = unsaved.chain(self.holes.iter()).chain(self.unsummed.iter());
             for part in parts.chain(self.sums.iter()) {
                 assert!(!all.overlaps(part), "{part:?} is in two categories: {self:?}");
                 all.insert(part);
@@ -304,9 +307,12 @@ mod tests {
             assert!(self.min_size <= self.base_size && self.min_size <= self.size, "{self:?}");
             assert!(self.sums.iter().all(|piece| piece.end <= self.min_size), "{self:?}");
             let unsaved = |piece: Range| self.dirty.covers(piece) && !self.holes.overlaps(piece);
-            assert!(self.fresh.iter().all(unsaved), "{self:?}");
-            assert!(self.left.values().all(|known| self.loose.covers(known.range)), "{self:?}");
-            assert!(self.has_work() || self.loose.is_empty(), "{self:?}");
+            assert!(self.dirty_sums.iter().all(unsaved), "{self:?}");
+            assert!(
+                self.remainder_sums.values().all(|known| self.unsummed.covers(known.range)),
+                "{self:?}"
+            );
+            assert!(self.has_work() || self.unsummed.is_empty(), "{self:?}");
         }
     }
 }

@@ -72,7 +72,7 @@ impl StoredJournal {
             if RangeSum::of_all(&sums) != crc {
                 return Ok(false);
             }
-            map.fresh.add_known(&sums);
+            map.dirty_sums.add_known(&sums);
         }
         Ok(true)
     }

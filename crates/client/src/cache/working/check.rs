@@ -28,7 +28,7 @@ impl State {
 
     /// Fails if unsaved bytes among `bytes`, which were read at `start`, are corrupt.
     pub(super) fn verify_unsaved(&self, start: u64, bytes: &[u8]) -> Result<()> {
-        let mut mismatches = self.map.fresh.mismatches(start, bytes).into_iter();
+        let mut mismatches = self.map.dirty_sums.mismatches(start, bytes).into_iter();
         let Some(corrupt) = mismatches.find(|_| !self.may_have_stores()) else {
             return Ok(());
         };
@@ -41,7 +41,7 @@ impl State {
     /// that share a checksum with its ends. A failure marks the work as corrupt.
     pub(super) fn verify_upload(&mut self, range: Range, bytes: &[u8]) -> Result<()> {
         let mut verified = self.verify_unsaved(range.start, bytes);
-        for piece in self.map.fresh.partly(range) {
+        for piece in self.map.dirty_sums.partly(range) {
             verified = verified.and(self.verify_unsaved(piece.start, &self.bytes_of(piece)?));
         }
         self.corrupt |= verified.is_err();
@@ -56,7 +56,7 @@ impl State {
         data: &[u8],
         sums: Vec<RangeSum>,
     ) -> Result<Vec<RangeSum>> {
-        let cut = self.map.fresh.partly(range);
+        let cut = self.map.dirty_sums.partly(range);
         if cut.is_empty() {
             return Ok(sums);
         }
@@ -65,7 +65,7 @@ impl State {
         for piece in cut {
             let part = piece.intersect(range);
             let old = self.bytes_of(part)?;
-            all.push(self.map.fresh.known(piece).patched(part.start, &old, new(part)));
+            all.push(self.map.dirty_sums.known(piece).patched(part.start, &old, new(part)));
             match part.start == rest.start {
                 true => rest.start = part.end,
                 false => rest.end = part.start,
@@ -79,9 +79,9 @@ impl State {
     /// The remainder of a piece that does not match its checksum does not match the new one either.
     pub(super) fn sums_after_removal(&self, range: Range) -> Result<Vec<RangeSum>> {
         let mut all = Vec::new();
-        for piece in self.map.fresh.partly(range) {
+        for piece in self.map.dirty_sums.partly(range) {
             let bytes = self.bytes_of(piece)?;
-            let wrong = u32::from(!self.map.fresh.broken(piece.start, &bytes).is_empty());
+            let wrong = u32::from(!self.map.dirty_sums.broken(piece.start, &bytes).is_empty());
             let parts = left_of(piece, &bytes, range).into_iter();
             all.extend(parts.map(|known| RangeSum { crc: known.crc ^ wrong, ..known }));
         }
@@ -111,7 +111,7 @@ impl State {
     pub(super) fn verify_cut(&mut self, range: Range) -> Result<Vec<RangeSum>> {
         let mut left = Vec::new();
         let whole = self.map.sums.partly(range);
-        let parts = self.map.left_in(range);
+        let parts = self.map.remainder_sums_in(range);
         for piece in whole {
             if let Some(bytes) = self.verify(piece)? {
                 left.extend(left_of(piece, &bytes, range));
@@ -138,13 +138,13 @@ impl State {
         Ok(Record::Kept(range, crc32c::crc32c(&self.bytes_of(range)?)))
     }
 
-    /// `Kept` records for all loose bytes, one per block.
+    /// `Kept` records for all unsummed bytes, one per block.
     pub(super) fn all_kept_records(&self) -> Result<Vec<Record>> {
         let mut records = Vec::new();
-        for loose in self.map.loose.iter() {
-            let mut at = loose.start;
-            while at < loose.end {
-                let block = Range::of_len(at, 1).align_out(CHECKSUM_BLOCK).intersect(loose);
+        for unsummed in self.map.unsummed.iter() {
+            let mut at = unsummed.start;
+            while at < unsummed.end {
+                let block = Range::of_len(at, 1).align_out(CHECKSUM_BLOCK).intersect(unsummed);
                 records.push(self.kept(Range::new(at, block.end))?);
                 at = block.end;
             }

@@ -97,7 +97,7 @@ impl WorkingFile {
         state.map.committed(&cleaned, ver, snapshot.size, min_since);
         state.snapshot += 1;
         state.row_changed = true;
-        let summed = state.sum_loose();
+        let summed = state.sum_unsummed();
         let journal = self.compact_journal(&mut state);
         self.account(&state)?;
         journal.and(summed)

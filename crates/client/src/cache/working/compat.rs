@@ -174,8 +174,8 @@ impl WorkingFile {
         if !state.passthrough.mapped || range.is_empty() {
             return Ok(());
         }
-        let parts = state.map.left_in(range).into_iter().map(|known| known.range);
-        let pieces = [&state.map.sums, &state.map.fresh].map(|sums| sums.partly(range));
+        let parts = state.map.remainder_sums_in(range).into_iter().map(|known| known.range);
+        let pieces = [&state.map.sums, &state.map.dirty_sums].map(|sums| sums.partly(range));
         let cut: Vec<Range> = pieces.into_iter().flatten().chain(parts).collect();
         cut.into_iter().try_for_each(|piece| self.take_stored(state, piece))
     }
@@ -215,7 +215,7 @@ impl State {
         let place =
             |part: Range| (part.start - range.start) as usize..(part.end - range.start) as usize;
         let mut mismatches = self.map.clean_mismatches(range.start, &bytes);
-        mismatches.extend(self.map.fresh.mismatches(range.start, &bytes));
+        mismatches.extend(self.map.dirty_sums.mismatches(range.start, &bytes));
         let mut found: Vec<Range> = mismatches.into_iter().map(|one| one.range).collect();
         for hole in self.map.holes.within(range) {
             let mut at = hole.start;
@@ -236,14 +236,14 @@ impl State {
             return Ok(());
         }
         self.ahead.clear();
-        let known: RangeSet = self.map.fresh.iter().collect();
+        let known: RangeSet = self.map.dirty_sums.iter().collect();
         let data = self.map.dirty.iter().flat_map(|part| self.map.holes.gaps(part));
         let unknown: Vec<Range> = data.flat_map(|part| known.gaps(part)).collect();
         for part in unknown {
             for at in (part.start..part.end).step_by(STEP as usize) {
                 let step = Range::of_len(at, STEP).intersect(part);
                 let bytes = self.bytes_of(step)?;
-                self.map.fresh.add(step.start, &bytes);
+                self.map.dirty_sums.add(step.start, &bytes);
             }
         }
         Ok(())

@@ -250,9 +250,9 @@ impl WorkingFile {
                 return Err(e);
             }
             state.map.zeroed(range);
-            state.map.fresh.add_known(&remaining);
+            state.map.dirty_sums.add_known(&remaining);
             state.passthrough.mark_verified(range);
-            state.map.left_over(left);
+            state.map.add_remainder_sums(left);
             state.changed(range);
         }
         self.account(&state)
@@ -338,15 +338,15 @@ impl WorkingFile {
             return Err(e);
         }
         state.map.resized(size);
-        state.map.fresh.add_known(&remaining);
-        state.map.left_over(left);
+        state.map.dirty_sums.add_known(&remaining);
+        state.map.add_remainder_sums(left);
         state.invalidate_uploads(Range::new(size, u64::MAX));
         state.rewritten.remove(Range::new(size, u64::MAX));
         state.min_since = state.min_since.min(size);
         match state.map.has_work() {
             true => Ok(()),
-            // The only unsaved change was the size, which is restored, so no bytes stay loose.
-            false => state.sum_loose(),
+            // The only unsaved change was the size, which is restored, so no bytes stay unsummed.
+            false => state.sum_unsummed(),
         }
     }
 

@@ -169,12 +169,12 @@ impl State {
         self.row_changed = true;
     }
 
-    /// Gives every loose byte its checksum; those that are known need no reading.
-    pub(super) fn sum_loose(&mut self) -> Result<()> {
-        self.map.sum_left_over();
-        let loose: Vec<Range> = self.map.loose.iter().collect();
+    /// Gives every unsummed byte its checksum; those that are known need no reading.
+    pub(super) fn sum_unsummed(&mut self) -> Result<()> {
+        self.map.sum_add_remainder_sums();
+        let unsummed: Vec<Range> = self.map.unsummed.iter().collect();
         let mut bytes = Vec::new();
-        for range in loose {
+        for range in unsummed {
             let mut at = range.start;
             while at < range.end {
                 let part = Range::of_len(at, CHUNK as u64).intersect(range);
@@ -216,7 +216,7 @@ impl State {
     /// Handles a partially failed write: the formerly clean bytes of `range` are undefined.
     pub(super) fn write_failed(&mut self, range: Range, known: bool) -> Result<()> {
         self.map.forget(range);
-        self.map.fresh.remove(range);
+        self.map.dirty_sums.remove(range);
         self.changed(range);
         // The size matters to passthrough handles only; reads are cut at the size of the map.
         let _ = self.file.set_len(self.map.size);

@@ -303,7 +303,7 @@ impl Model {
         let file = self.file();
         let mut state = file.lock();
         let unprotected = state.map.dirty.covers(Range::of_len(at, 1))
-            || state.map.loose.covers(Range::of_len(at, 1));
+            || state.map.unsummed.covers(Range::of_len(at, 1));
         if at < state.map.size && !unprotected {
             let mut byte = Vec::new();
             state.file.read(Range::of_len(at, 1), &mut byte).unwrap();
