@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use dfs_core::hex;
-use dfs_proto::json;
 use dfs_proto::v1::Rights;
 use dfs_tls::Pin;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The number of certificates kept per member; after a renewal, earlier ones stay valid.
@@ -16,16 +16,20 @@ const OF_OTHERS: usize = 64;
 /// The number of former credentials kept per name.
 const RETIRED: usize = 16;
 
-/// A member record. Times are Unix seconds.
-#[derive(Clone, Debug, Default, PartialEq)]
+/// A member record. Times are Unix seconds. Records of earlier releases lack the fields with a
+/// default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Member {
     /// The member's name.
+    #[serde(skip)]
     pub name: String,
     /// The member's permissions.
+    #[serde(flatten, with = "stored_rights")]
     pub rights: Rights,
     /// The SHA-256 fingerprint and expiry of each certificate.
     pub(super) certificates: Vec<(String, u64)>,
     /// The hosts that have presented this user's ticket, with its expiry.
+    #[serde(default)]
     pub(super) machines: BTreeMap<String, u64>,
     /// The invitation; `None` for an externally authenticated member.
     pub(super) invitation: Option<InvitationRecord>,
@@ -37,15 +41,20 @@ pub struct Member {
     /// Earlier releases did not record it.
     pub(super) mapped_user: Option<String>,
     /// Its invitation is for a name server.
+    #[serde(default, rename = "name_server")]
     pub(super) is_name_server: bool,
     /// How often the name was given to a new member.
+    #[serde(default)]
     pub(super) enrollment: u64,
     /// Counts the changes; 0 in a record that an earlier release has written.
+    #[serde(default)]
     pub(super) revision: u64,
     /// The SHA-256 of the invitations and tokens of the first former members of this name. They
     /// identify old records of an earlier release, which have no position.
+    #[serde(default)]
     pub(super) retired: Vec<String>,
     /// The former record, if access was revoked only because the member's file was missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) suspended: Option<Box<Member>>,
 }
 
@@ -53,7 +62,7 @@ pub struct Member {
 /// revocation thus wins over every change that was made without knowing of it.
 pub(super) type Position = (u64, bool, u64);
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct InvitationRecord {
     /// SHA-256 of the secret.
     pub(super) secret: String,
@@ -190,71 +199,59 @@ impl Member {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        format!("{}\n", self.to_json()).into()
-    }
-
-    fn to_json(&self) -> Value {
-        let mut value = json::rights(&self.rights);
-        value["certificates"] =
-            self.certificates.iter().map(|(pin, until)| json!([pin, until])).collect();
-        value["invitation"] = self.invitation.as_ref().map_or(Value::Null, |invited| {
-            json!({ "secret": invited.secret, "until": invited.until, "key": invited.key })
-        });
-        value["machines"] = json!(self.machines);
-        value["revoked"] = self.revoked.into();
-        value["token"] = json!(self.token);
-        value["mapped_user"] = json!(self.mapped_user);
-        value["name_server"] = self.is_name_server.into();
-        value["enrollment"] = self.enrollment.into();
-        value["revision"] = self.revision.into();
-        value["retired"] = json!(self.retired);
-        if let Some(former) = &self.suspended {
-            value["suspended"] = former.to_json();
-        }
-        value
+        // `Value` sorts the keys, so the bytes are those of earlier releases.
+        format!("{}\n", json!(self)).into()
     }
 
     /// `None` if the record is corrupt.
     pub(super) fn decode(name: &str, record: &[u8]) -> Option<Member> {
-        Member::from_json(name, &serde_json::from_slice(record).ok()?)
+        serde_json::from_slice(record).ok().map(|member: Member| member.named(name))
     }
 
-    fn from_json(name: &str, value: &Value) -> Option<Member> {
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let certificate = |value: &Value| Some((text(&value[0])?, value[1].as_u64()?));
-        let invited = |value: &Value| {
-            let (secret, until) = (text(&value["secret"])?, value["until"].as_u64()?);
-            Some(InvitationRecord { secret, until, key: text(&value["key"]) })
-        };
-        Some(Member {
-            name: name.into(),
-            rights: json::rights_from(value).ok()?,
-            certificates: value["certificates"]
-                .as_array()?
-                .iter()
-                .map(certificate)
-                .collect::<Option<_>>()?,
-            machines: match &value["machines"] {
-                Value::Null => BTreeMap::new(),
-                machines => serde_json::from_value(machines.clone()).ok()?,
-            },
-            invitation: invited(&value["invitation"]),
-            revoked: value["revoked"].as_bool()?,
-            token: text(&value["token"]),
-            mapped_user: text(&value["mapped_user"]),
-            is_name_server: value["name_server"] == true,
-            enrollment: value["enrollment"].as_u64().unwrap_or(0),
-            revision: value["revision"].as_u64().unwrap_or(0),
-            retired: value["retired"].as_array().into_iter().flatten().filter_map(text).collect(),
-            suspended: value
-                .get("suspended")
-                .and_then(|it| Self::from_json(name, it))
-                .map(Box::new),
-        })
+    fn named(self, name: &str) -> Member {
+        let suspended = self.suspended.map(|former| Box::new(former.named(name)));
+        Member { name: name.into(), suspended, ..self }
+    }
+}
+
+/// Stores permissions as the HTTP API shows them.
+mod stored_rights {
+    use dfs_proto::json;
+    use dfs_proto::v1::Rights;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+    use serde_json::Value;
+
+    pub(super) fn serialize<S: Serializer>(rights: &Rights, to: S) -> Result<S::Ok, S::Error> {
+        json::rights(rights).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Rights, D::Error> {
+        json::rights_from(&Value::deserialize(from)?).map_err(de::Error::custom)
     }
 }
 
 /// The stored form of a SHA-256.
 pub(super) fn text(bytes: &[u8; 32]) -> String {
     Pin(*bytes).to_string()
+}
+
+#[test]
+fn records_keep_their_stored_form() {
+    let rights = r#""path":"/a","read_only":true,"retired":["r"],"revision":3,"revoked":false"#;
+    let stored = format!(
+        "{{{},{},{rights},{}}}\n",
+        r#""admin":false,"certificates":[["c",9]],"enrollment":2"#,
+        r#""invitation":{"key":null,"secret":"s","until":8},"machines":{"m":7},"mapped_user":null,"name_server":true"#,
+        r#""root":false,"store":false,"token":null,"user":"ann""#,
+    );
+    let member = Member::decode("ann", stored.as_bytes()).unwrap();
+    assert_eq!(member.encode(), stored);
+    let suspended = member.suspension();
+    assert_eq!(Member::decode("ann", &suspended.encode()), Some(suspended));
+
+    let oldest = r#"{"admin":false,"certificates":[],"invitation":null,"path":"","read_only":false,
+        "revoked":true,"root":false,"user":""}"#;
+    let revoked = Member { name: "ann".into(), revoked: true, ..Member::default() };
+    assert_eq!(Member::decode("ann", oldest.as_bytes()), Some(revoked));
+    assert_eq!(Member::decode("ann", oldest.replace("revoked", "revoker").as_bytes()), None);
 }
