@@ -144,7 +144,7 @@ mod tests {
 
     impl Model {
         /// Returns the share of the link that is used for `seconds`.
-        fn run(&mut self, (rate, trip_ms): (u64, u64), bytes: u64, seconds: u64) -> f64 {
+        fn run(&mut self, rate: u64, trip_ms: u64, bytes: u64, seconds: u64) -> f64 {
             let (until, mut delivered) = (self.now + Duration::from_secs(seconds), 0);
             while self.now < until {
                 while let Some(request) = self.window.begin(self.now, bytes, self.queue.is_empty())
@@ -172,7 +172,7 @@ mod tests {
             (10 * MIB, 300, 256 << 10),
         ] {
             let mut model = Model::default();
-            let share = model.run((rate, trip_ms), bytes, 10);
+            let share = model.run(rate, trip_ms, bytes, 10);
             assert!(share > 0.9, "{share} of {rate} B/s at {trip_ms} ms");
             let most = rate * (2 * trip_ms + 20) / 1000 + 5 * bytes;
             assert!(model.window.in_flight <= most, "{:?} of {most}", model.window);
@@ -182,13 +182,13 @@ mod tests {
     #[test]
     fn window_follows_a_link_that_slows_down_and_recovers() {
         let (mut model, bytes) = (Model::default(), 256 << 10);
-        model.run((100 * MIB, 40), bytes, 5);
+        model.run(100 * MIB, 40, bytes, 5);
         assert!(model.window.delivers(model.now, MIB, Duration::from_millis(20)));
-        model.run((MIB / 10, 40), bytes, 300);
+        model.run(MIB / 10, 40, bytes, 300);
         assert_eq!(model.window.requests, 1);
         assert!(!model.window.delivers(model.now, MIB, Duration::from_secs(1)));
-        model.run((100 * MIB, 40), bytes, 5);
-        assert!(model.run((100 * MIB, 40), bytes, 5) > 0.9);
+        model.run(100 * MIB, 40, bytes, 5);
+        assert!(model.run(100 * MIB, 40, bytes, 5) > 0.9);
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(super) fn run() -> Result<()> {
     let own =
         number.zip(take(tag::DEVICE)).map(|(it, fd)| OwnMount::known(&plan.mountpoint, it, fd));
     let lock = CacheLock::shared(&plan.location.cache, lock.into());
-    let result = serve(&plan, Arc::new(link), (table, lock), own, &mut reporter);
+    let result = serve(&plan, Arc::new(link), table, lock, own, &mut reporter);
     result.inspect_err(|failure| daemon::report_failure(failure, &mut reporter))
 }
 
@@ -59,7 +59,8 @@ fn take_link() -> io::Result<Link> {
 fn serve(
     plan: &Plan,
     link: Arc<Link>,
-    (table, mut lock): (OwnedFd, CacheLock),
+    table: OwnedFd,
+    mut lock: CacheLock,
     own: Option<OwnMount>,
     reporter: &mut Reporter,
 ) -> Result<()> {

@@ -97,7 +97,7 @@ pub fn run(options: &Options) -> Result<()> {
         tracing::info!("stopped");
         return Ok(());
     }
-    let starting = Box::pin(start(options, &data, (objects, reserve), bucket, tasks));
+    let starting = Box::pin(start(options, &data, objects, reserve, bucket, tasks));
     let started = runtime.block_on(unless_stopped(starting, &mut signals));
     let Some(started) = started else {
         // The start may be waiting for the database. Ending it here is as safe as a crash.
@@ -135,7 +135,8 @@ fn end_runtime(runtime: Runtime, workers: WorkerPool, tasks: &Tasks) {
 async fn start(
     options: &Options,
     data: &Arc<DataDir>,
-    (objects, reserve): (ObjectStore, u64),
+    objects: ObjectStore,
+    reserve: u64,
     mut bucket: Option<Connection>,
     tasks: &Tasks,
 ) -> Result<StartedServer> {

@@ -132,11 +132,12 @@ impl CertificateAuthority {
     /// Issues a certificate for the key of a client or a file store.
     pub fn certify(
         &self,
-        (name, kind): (&str, Kind),
+        name: &str,
+        kind: Kind,
         key: &Key,
         until: SystemTime,
     ) -> Result<CertificateDer<'static>> {
-        let params = params((name, &kind.names()), until)?;
+        let params = params(name, &kind.names(), until)?;
         let certificate = params.signed_by(&key.0, &self.issuer).map_err(failed)?;
         Ok(certificate.der().clone())
     }
@@ -149,7 +150,7 @@ impl CertificateAuthority {
         names: &[String],
     ) -> Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>)> {
         let key = KeyPair::generate().map_err(failed)?;
-        let params = params(("dfs-server", names), until)?;
+        let params = params("dfs-server", names, until)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
         Ok((certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der())))
     }
@@ -161,7 +162,7 @@ impl CertificateAuthority {
 }
 
 /// Certificate parameters with the common name `name` and, for a server, its alternative names.
-fn params((name, names): (&str, &[String]), until: SystemTime) -> Result<CertificateParams> {
+fn params(name: &str, names: &[String], until: SystemTime) -> Result<CertificateParams> {
     let mut params = named(name, until)?;
     params.subject_alt_names = CertificateParams::new(names).map_err(failed)?.subject_alt_names;
     // Strict verifiers demand the key identifiers (RFC 5280, 4.2.1.1 and 4.2.1.2).
@@ -226,7 +227,7 @@ fn certificate_identifies_its_role() {
     let (key, until) = (key_of(&request).unwrap(), SystemTime::now() + SKEW);
     for kind in [Kind::Client, Kind::Store] {
         // The common name does not determine the role.
-        let certificate = authority.certify(("dfs-server", kind), &key, until).unwrap();
+        let certificate = authority.certify("dfs-server", kind, &key, until).unwrap();
         assert_eq!(Kind::of(&certificate), kind);
     }
     let of_server = |names: &[String]| Kind::of(&authority.certify_server(until, names).unwrap().0);

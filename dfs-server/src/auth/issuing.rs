@@ -28,7 +28,7 @@ impl Security {
     /// Exchanges an invitation for a certificate. A client that lost the reply may retry with the
     /// same key. `store` says that the caller is a file store.
     pub fn join(&self, secret: &[u8], request: &[u8], store: bool) -> Result<IssuedCertificate> {
-        self.join_as(secret, request, (store, false)).map(|(certified, _)| certified)
+        self.join_as(secret, request, store, false).map(|(certified, _)| certified)
     }
 
     /// Like [`join`](Security::join). A caller that `is_server` may also become a name server,
@@ -37,7 +37,8 @@ impl Security {
         &self,
         secret: &[u8],
         request: &[u8],
-        (store, is_server): (bool, bool),
+        store: bool,
+        is_server: bool,
     ) -> Result<(IssuedCertificate, Option<Vec<u8>>)> {
         let mut authority_key = None;
         let joined = self.certify(request, |key| {
@@ -119,7 +120,7 @@ impl Security {
         let key = authority::key_of(request)?;
         let (mut member, until) = find(&key)?;
         let kind = if member.rights.store { Kind::Store } else { Kind::Client };
-        let certificate = self.authority.certify((&member.name, kind), &key, until)?;
+        let certificate = self.authority.certify(&member.name, kind, &key, until)?;
         member.add_certificate(&Pin::of(&certificate), seconds(until), now());
         self.members.put(&member)?;
         let authority = self.authority.certificate().clone();

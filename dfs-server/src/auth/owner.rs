@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub fn issue(directory: &Path, authority: &CertificateAuthority) -> Result<AuthenticatedMember> {
     let (key, until) = (Key::generate()?, SystemTime::now() + authority::LASTS);
     let public = authority::key_of(&key.request()?)?;
-    let certificate = authority.certify((NAME, Kind::Client), &public, until)?;
+    let certificate = authority.certify(NAME, Kind::Client, &public, until)?;
     let pin = Pin::of(&certificate);
     let identity = Identity::new(SERVER_NAME, authority.certificate().clone(), certificate, key);
     IdentityDir::new(directory.join(IDENTITY)).put(&identity)?;

@@ -156,7 +156,7 @@ impl History {
     pub fn read_lines(&self, from: LogicalTime, found: &[u8], line: usize) {
         let now = self.now();
         let mut past = self.0.borrow_mut();
-        if let Err(wrong) = past.lines.check((from, now), found) {
+        if let Err(wrong) = past.lines.check(from, now, found) {
             let text = format!("{wrong}: {}", past.log[line]);
             past.wrong.get_or_insert((text, "append".to_owned()));
         }
@@ -282,8 +282,8 @@ impl History {
     pub fn mark_uncertain(&self, machine: &str, (from, to): (Duration, Duration)) {
         let mut past = self.0.borrow_mut();
         let writes = past.registers.values_mut().flat_map(|accesses| &mut accesses.writes);
-        writes.for_each(|access| access.mark_uncertain(machine, (from, to)));
-        past.races.values_mut().for_each(|race| race.mark_uncertain(machine, (from, to)));
+        writes.for_each(|access| access.mark_uncertain(machine, from, to));
+        past.races.values_mut().for_each(|race| race.mark_uncertain(machine, from, to));
         let is_in_doubt = |turn: &&mut Turn| {
             turn.machine == machine && turn.left.is_some_and(|(_, at)| (from..to).contains(&at))
         };
@@ -372,7 +372,7 @@ impl Write {
 
 impl Access {
     /// Allows this write to be undone or delayed, if `machine` made it in this period.
-    fn mark_uncertain(&mut self, machine: &str, (from, to): (Duration, Duration)) {
+    fn mark_uncertain(&mut self, machine: &str, from: Duration, to: Duration) {
         let by = |(by, at): &(String, Duration)| by == machine && (from..to).contains(at);
         // An fsync after the period does not protect it.
         if self.by.as_ref().is_some_and(by) && self.safe >= to {

@@ -184,7 +184,7 @@ impl Objects {
         if self.emptier_stores().is_some() {
             return Some(Admission::default());
         }
-        Admission::acquire_where(&self.local, (name, len), |len| self.shortfall(len) == 0).await
+        Admission::acquire_where(&self.local, name, len, |len| self.shortfall(len) == 0).await
     }
 
     /// Capacity of the local disk, which also holds the metadata of a single server.

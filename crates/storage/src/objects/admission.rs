@@ -20,19 +20,20 @@ impl Admission {
     /// way. Their written part counts twice, which must not make history give way. Two chains of
     /// file stores can wait for each other, so one object at a time passes stalled ones.
     pub async fn acquire(store: &ObjectStore, name: ObjectName, len: u64) -> Option<Admission> {
-        Admission::acquire_where(store, (name, len), |len| store.shortfall(len) == 0).await
+        Admission::acquire_where(store, name, len, |len| store.shortfall(len) == 0).await
     }
 
     /// Like [`acquire`](Self::acquire), for any storage that tells whether so many bytes `fit`.
     pub(super) async fn acquire_where(
         store: &ObjectStore,
-        (name, len): (ObjectName, u64),
+        name: ObjectName,
+        len: u64,
         fit: impl Fn(u64) -> bool,
     ) -> Option<Admission> {
         let mut stalled = None;
         loop {
             let ended = store.inner.admission_ended.notified();
-            match Admission::admit(store, (name, len), stalled.as_deref(), &fit) {
+            match Admission::admit(store, name, len, stalled.as_deref(), &fit) {
                 Ok(admission) => return Some(admission),
                 Err(_) if !fit(len) => return None,
                 Err(others) => stalled = timeout(STALL, ended).await.is_err().then_some(others),
@@ -43,7 +44,8 @@ impl Admission {
     /// Ignores the admitted objects if they are exactly the `stalled` ones. A refusal returns them.
     fn admit(
         store: &ObjectStore,
-        (name, len): (ObjectName, u64),
+        name: ObjectName,
+        len: u64,
         stalled: Option<&[(ObjectName, u64)]>,
         fit: impl Fn(u64) -> bool,
     ) -> Result<Admission, Vec<(ObjectName, u64)>> {

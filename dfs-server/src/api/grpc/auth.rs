@@ -67,7 +67,7 @@ impl Auth for Services {
             let JoinReq { secret, request, store, server } = req.into_inner();
             let servers = self.servers().await?;
             let joined =
-                self.ask(move |security| security.join_as(&secret, &request, (store, server)));
+                self.ask(move |security| security.join_as(&secret, &request, store, server));
             let (certified, key) = joined.await?;
             let authority_key = key.unwrap_or_default().into();
             Ok(CertificateRep { authority_key, ..certificate_rep(certified, servers) })

@@ -21,7 +21,8 @@ impl Lines {
     /// whose append had returned before.
     pub(super) fn check(
         &self,
-        (from, to): (LogicalTime, LogicalTime),
+        from: LogicalTime,
+        to: LogicalTime,
         found: &[u8],
     ) -> Result<(), String> {
         let text = String::from_utf8_lossy(found);
@@ -51,12 +52,12 @@ mod tests {
         let mut lines = Lines::default();
         lines.append(5);
         lines.append(6);
-        assert_eq!(lines.check((7, 8), b""), Ok(()));
+        assert_eq!(lines.check(7, 8, b""), Ok(()));
         lines.appended(5, 9);
-        assert_eq!(lines.check((8, 10), b""), Ok(()));
-        assert_eq!(lines.check((10, 11), b"006\n005\n"), Ok(()));
-        assert!(lines.check((10, 11), b"006\n").is_err(), "5 is missing");
-        assert!(lines.check((10, 11), b"005\n005\n").is_err());
-        assert!(lines.check((10, 11), b"005\n0\0\0\n").is_err());
+        assert_eq!(lines.check(8, 10, b""), Ok(()));
+        assert_eq!(lines.check(10, 11, b"006\n005\n"), Ok(()));
+        assert!(lines.check(10, 11, b"006\n").is_err(), "5 is missing");
+        assert!(lines.check(10, 11, b"005\n005\n").is_err());
+        assert!(lines.check(10, 11, b"005\n0\0\0\n").is_err());
     }
 }

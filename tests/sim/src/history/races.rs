@@ -15,7 +15,7 @@ pub(super) struct Race {
 
 impl Race {
     /// Allows a machine's creates in this period to be undone.
-    pub(super) fn mark_uncertain(&mut self, machine: &str, (from, to): (Duration, Duration)) {
+    pub(super) fn mark_uncertain(&mut self, machine: &str, from: Duration, to: Duration) {
         let all = self.won.len();
         self.won.retain(|(by, at, _)| by != machine || !(from..to).contains(at));
         self.unknown += all - self.won.len();
@@ -49,10 +49,10 @@ mod tests {
         assert!(race.check().is_ok());
         race.won.push(won("two"));
         assert!(race.check().is_err(), "two won");
-        race.mark_uncertain("one", (Duration::from_secs(6), Duration::from_secs(7)));
+        race.mark_uncertain("one", Duration::from_secs(6), Duration::from_secs(7));
         assert!(race.check().is_err(), "that was later");
-        race.mark_uncertain("one", (Duration::from_secs(5), Duration::from_secs(7)));
-        race.mark_uncertain("two", (Duration::from_secs(5), Duration::from_secs(7)));
+        race.mark_uncertain("one", Duration::from_secs(5), Duration::from_secs(7));
+        race.mark_uncertain("two", Duration::from_secs(5), Duration::from_secs(7));
         assert!(race.won.is_empty() && race.check().is_ok(), "nobody knows");
     }
 }

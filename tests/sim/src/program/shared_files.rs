@@ -44,7 +44,7 @@ impl Program {
         }
         let turn = self.history.enter(&self.machine, file);
         let from = self.begin(format!("count {file}"));
-        let mut counted = self.next(&mut open, (file, turn)).await;
+        let mut counted = self.next(&mut open, file, turn).await;
         // Otherwise the close releases the lock, and also saves the data written through a mapping.
         let unlocks = !open.closed && self.random.random_bool(0.5);
         if unlocks || open.closed {
@@ -58,7 +58,7 @@ impl Program {
     }
 
     /// Writes the next number over the present one.
-    async fn next(&mut self, open: &mut Open, (file, turn): (&str, usize)) -> Outcome<()> {
+    async fn next(&mut self, open: &mut Open, file: &str, turn: usize) -> Outcome<()> {
         let bytes = self.kernel.read(open).await?;
         let text = String::from_utf8_lossy(&bytes);
         let number = if text.is_empty() { 0 } else { text.parse().unwrap_or(NONSENSE) };

@@ -74,7 +74,8 @@ impl Catalog {
     pub(in crate::nameserver) fn unlinked_charge(
         &self,
         view: &dyn Read,
-        (old, new): (&Attr, Option<&Attr>),
+        old: &Attr,
+        new: Option<&Attr>,
         rule: Enforcement,
     ) -> Result<Option<Charge>> {
         let Some(new) = new.filter(|new| new.nlink == 0) else { return Ok(None) };

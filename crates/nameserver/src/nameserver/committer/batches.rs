@@ -153,7 +153,8 @@ impl Batches {
     fn operate(
         &mut self,
         op: &dyn Op,
-        (who, origin): (&Credentials, Option<SessionId>),
+        who: &Credentials,
+        origin: Option<SessionId>,
         batch: &mut Batch,
     ) -> Result<Outcome> {
         let Setup { store, numbers, clock, cookie_key, catalog, .. } = &mut self.setup;
@@ -210,7 +211,7 @@ impl Batches {
             Work::Op { op: work, who, answer, rows } => {
                 batch.append(rows.clone());
                 let outcome =
-                    self.operate(&**work, (who, answer.as_ref().map(|key| key.sid)), batch)?;
+                    self.operate(&**work, who, answer.as_ref().map(|key| key.sid), batch)?;
                 if let Some(key) = answer {
                     op::keep_answer(batch, key.sid, key.op, key.done_below, &outcome);
                 }

@@ -105,7 +105,7 @@ impl Recorder {
     ) -> Result<()> {
         for AttrChange { old, new } in diff.inodes.values() {
             if let Some(old) = old.as_ref().filter(|old| old.nlink == 0 || linked(new).is_none()) {
-                let charge = catalog.unlinked_charge(view, (old, new.as_ref()), rule)?;
+                let charge = catalog.unlinked_charge(view, old, new.as_ref(), rule)?;
                 self.replaced.push((old.ino, catalog.unlinked().replace(old.ino, charge)));
             }
         }
