@@ -4,7 +4,7 @@ mod backup;
 mod faults;
 mod gateway;
 mod rotation;
-mod site;
+pub mod site;
 
 use dfs_fixtures::s3;
 use dfs_tests::{postgresql, tree, wait, world, zookeeper};

@@ -13,6 +13,7 @@ mod secured;
 mod services;
 mod upgrade;
 mod upgrade_history;
+mod upgrade_release;
 
 use dfs_tests::mount::Mount;
 use dfs_tests::network::Network;
