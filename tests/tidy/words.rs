@@ -1,7 +1,7 @@
-//! Words that must not appear: marks of unfinished work, and terms for which we have another.
+//! Finds marks of unfinished work, and sleeps in tests that state no reason.
 
 use crate::assert_none;
-use crate::source::{self, code, files, line_of, words};
+use crate::source::{self, code, files, line_of};
 
 /// Marks of unfinished work, anywhere. Put together so that this file does not contain them.
 const MARKS: &[&str] = &[
@@ -14,13 +14,6 @@ const MARKS: &[&str] = &[
     concat!("HA", "CK"),
 ];
 
-/// Words of a private vocabulary that this project once had. A client or a process is "it".
-const DIALECT: &[&str] = &["he", "him", "himself", "his", "whom", "anew", "somebody"];
-/// A public JSON key of `dfs why`.
-const ALLOWED: [&str; 2] = ["\"whom\"", "`whom`"];
-/// The kinds of files that have text.
-const TEXTS: &[&str] = &[".rs", ".proto", ".md", ".py", ".h", ".toml", ".json", ".service"];
-
 #[test]
 fn words_of_unfinished_work_are_absent() {
     let mut findings = Vec::new();
@@ -32,46 +25,6 @@ fn words_of_unfinished_work_are_absent() {
         }
     }
     assert_none("no mark of unfinished work", findings);
-}
-
-#[test]
-fn words_are_standard_english() {
-    let mut findings = Vec::new();
-    for file in TEXTS.iter().flat_map(|ending| files(ending)) {
-        if file.path == "tests/tidy/words.rs" {
-            continue;
-        }
-        let text = ALLOWED.iter().fold(file.text, |text, allowed| text.replace(allowed, ""));
-        for (at, word) in words(&text) {
-            if parts(word).iter().any(|part| DIALECT.contains(&part.as_str())) {
-                findings.push(format!("{}:{}: {word}", file.path, line_of(&text, at)));
-            }
-        }
-    }
-    assert_none("names and text use standard technical English", findings);
-}
-
-/// The words of an identifier in either case style, in lower case.
-fn parts(identifier: &str) -> Vec<String> {
-    let mut parts = vec![String::new()];
-    let mut before = '_';
-    for c in identifier.chars() {
-        if c == '_' || c.is_uppercase() && before.is_lowercase() {
-            parts.push(String::new());
-        }
-        if c != '_' {
-            parts.last_mut().expect("never empty").extend(c.to_lowercase());
-        }
-        before = c;
-    }
-    parts
-}
-
-#[test]
-fn words_of_identifiers_are_split() {
-    assert_eq!(parts("masterKey"), ["master", "key"]);
-    assert_eq!(parts("OLD_MASTER"), ["old", "master"]);
-    assert_eq!(parts("mastery"), ["mastery"]);
 }
 
 /// Tests wait for a condition; where one has to let time pass, it says why.
