@@ -166,7 +166,7 @@ fn user_owns_the_same_files_regardless_of_the_local_uid() {
         let line = administer(server.data(), "invite host --host --root");
         let host = w.mount_builder(&server, "host").option(format!("invite={line}")).start();
         let prepare = "mkdir -m 700 home; echo old > home/old; chown -R 1:1 home; mkdir -m 700 other; \
-                       chown 65534:65534 other";
+                       echo secret > other/f; chown -R 65534:65534 other";
         shell::script(LIMIT, host.path(), prepare);
 
         let (here, line) =
@@ -177,7 +177,11 @@ fn user_owns_the_same_files_regardless_of_the_local_uid() {
              exec setpriv --reuid=65534 --regid=65534 --clear-groups sh -ec \"$@\"";
         let work = "mkdir m; $0 $1 m -o invite=$2; cd m/home; cat old; echo 1 > f; echo 2 >> f; cat f
              mkdir d; touch d/x; chown 65534:65534 d/x; chmod 600 f; mv f d; ls d; stat -c %u:%g . d/x old ../other
-             ! ls ../other 2>/dev/null; cd ../..; fusermount3 -u m";
+             for try in 'ls ../other' 'cat ../other/f'; do
+                 if said=$(LC_ALL=C $try 2>&1); then exit 1; fi
+                 echo $said | grep -q 'Permission denied'
+             done
+             cd ../..; fusermount3 -u m";
         let mut mount = Command::new("unshare");
         mount.args(["--mount", "sh", "-ec", device, "sh", work]).current_dir(&here);
         mount

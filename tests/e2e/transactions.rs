@@ -456,7 +456,10 @@ fn regression_relative_path_in_a_mount_never_means_the_root() {
         let unrelated = w.mount(&other_server, "unrelated");
         let line = format!("mkdir d; cd d; DFS_SERVER='{named}' '{dfs}' ls");
         assert_eq!(shell::script(STEP, unrelated.path(), &line), "build\np\n");
-        let line = format!("mkdir p/sub; ! '{dfs}' put p p/sub; ls p/sub");
+        let line = format!(
+            "mkdir p/sub; echo 1 > p/f; if said=$('{dfs}' put p p/sub 2>&1); then exit 1; fi
+             echo $said | grep -q 'into itself'; ls p/sub"
+        );
         assert_eq!(shell::script(STEP, a.path(), &line), "", "a copy into itself is refused");
     });
 }

@@ -1,7 +1,7 @@
 //! Automated style checks for the files in this repository.
 //!
-//! The checks only read files and run `cargo metadata`. They report each violation with its file
-//! and line. Exceptions to a rule are listed next to it, with their reasons.
+//! The checks only read files. They report each violation with its file and line. Exceptions to
+//! a rule are listed next to it, with their reasons.
 
 mod docs;
 mod graph;
@@ -10,6 +10,7 @@ mod licences;
 mod modules;
 mod owners;
 mod rows;
+mod shell;
 mod sizes;
 mod source;
 mod types;

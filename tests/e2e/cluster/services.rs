@@ -113,7 +113,7 @@ const CERTIFICATES: &str = "
     done
     cat zookeeper.key zookeeper.pem >keystore.pem
     mkdir client
-    cp ca.pem client && cp dfs.pem client/cert.pem && cp dfs.key client/key.pem
+    cp ca.pem client; cp dfs.pem client/cert.pem; cp dfs.key client/key.pem
     cp -r client server && echo dfs:hunter2 >server/auth";
 
 /// Replaces ZooKeeper by one that also has a TLS port, and returns that address.

@@ -163,8 +163,8 @@ fn npm_installs_a_tree() {
                printf '#!/usr/bin/env node\\nconsole.log(require(\"../lib/index.js\")())\\n' > packages/p$n/bin/p$n
                echo \"{\\\"name\\\":\\\"p$n\\\",\\\"version\\\":\\\"1.0.0\\\",\\\"main\\\":\\\"lib/index.js\\\",\\\"bin\\\":{\\\"p$n\\\":\\\"bin/p$n\\\"}}\" > packages/p$n/package.json
              done
-             (cd packages && npm pack --silent ./p* >/dev/null)
-             mkdir app && cd app && npm init -y >/dev/null
+             (cd packages; npm pack --silent ./p* >/dev/null)
+             mkdir app; cd app; npm init -y >/dev/null
              npm install --offline --no-audit --no-fund ../packages/*.tgz";
         let home = w.subdirectory("home");
         let npm = |mount: &Mount, work_dir: &str, text: &str| {

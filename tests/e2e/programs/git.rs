@@ -87,9 +87,8 @@ fn git_pushes_of_two_mounts_are_not_lost() {
     world::run(LIMIT, |w| {
         dfs_fixtures::require_program("git");
         let (_server, a, b) = w.two_mounts();
-        let init =
-            "git init -q --bare -b main hub.git && git -C hub.git config receive.autogc false
-                    git clone -q hub.git first 2>/dev/null && cd first && git checkout -q -B main
+        let init = "git init -q --bare -b main hub.git; git -C hub.git config receive.autogc false
+                    git clone -q hub.git first 2>/dev/null; cd first; git checkout -q -B main
                     echo 0 > f && git add f && git commit -qm zero && git push -q origin main";
         shell::script(STEP, a.path(), &format!("{NAMED}{init}"));
         let rounds = sizes::pushes();
@@ -128,7 +127,7 @@ fn git_references_raced_for_by_two_mounts_have_one_winner() {
         let rounds = sizes::reference_races();
         // Any commits will do; every round has one for each mount.
         let init = format!(
-            "{NAMED}git init -q --bare hub.git && cd hub.git
+            "{NAMED}git init -q --bare hub.git; cd hub.git
              tree=$(git hash-object -t tree -w /dev/null)
              for n in $(seq {}); do git commit-tree -m $n $tree; done",
             2 * rounds + 1
