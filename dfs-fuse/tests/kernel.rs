@@ -119,6 +119,7 @@ fn now<T>(work: impl Future<Output = T>) -> T {
 }
 
 #[test]
+#[ignore = "requires root and FUSE"]
 fn notifications_make_the_kernel_ask_again() {
     let mut mounted = TestMount::new();
     let device = mounted.device.take().unwrap();
@@ -156,6 +157,7 @@ fn notifications_make_the_kernel_ask_again() {
 /// The deadlock of PROTOCOL 5.3: an unanswered lookup holds the directory lock, so invalidating a
 /// name in it blocks. The batch must complete anyway, and no stale entry may be used.
 #[test]
+#[ignore = "requires root and FUSE"]
 fn a_hanging_lookup_does_not_hold_up_a_batch() {
     let mut mounted = TestMount::new();
     let notifier = Notifier::new(Default::default());

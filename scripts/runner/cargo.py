@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,7 @@ from pathlib import Path
 from jobs import ROOT
 
 PROGRAMS = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve() / "debug"
+_REQUIRES = re.compile(r"test (\S+) \.\.\. ignored, requires ")
 
 
 class BuildError(Exception):
@@ -35,10 +37,17 @@ class Binary:
         """Return the prefix of its tests' names in reports."""
         return f"{self.package}/{self.target}" if self.target else self.package
 
-    def tests(self) -> list[str]:
-        """Return the names of the tests that are not ignored."""
-        ignored = set(self._list("--ignored"))
-        return [name for name in self._list() if name not in ignored]
+    def tests(self) -> dict[str, bool]:
+        """Return the names of the tests, and whether plain `cargo test` runs each.
+
+        Of the ignored tests, it includes those that are ignored only for a prerequisite.
+        """
+        ignored = self._list("--ignored")
+        is_default_member = self.package != "dfs-tests"
+        tests = {name: is_default_member for name in self._list() if name not in ignored}
+        # Only a run prints the reasons. It executes none of these tests.
+        reasons = _output([self.path, "--exact", "--format=pretty", *ignored]) if ignored else []
+        return tests | {match[1]: False for line in reasons if (match := _REQUIRES.match(line))}
 
     def _list(self, *options: str) -> list[str]:
         lines = _output([self.path, "--list", "--format=terse", *options])

@@ -70,16 +70,18 @@ class RustSuite(Suite):
         expensive = tuple(_lines("scripts/runner/expensive.txt"))
         variant = f" ({self.name})" if self.environment else ""
         for binary in (binary for binary in binaries if binary.target in self.targets):
-            for test in (test for test in binary.tests() if self.only in test):
+            for test, is_plain in binary.tests().items():
+                if self.only not in test:
+                    continue
                 name = f"{binary.label()} {test}{variant}"
-                command = [binary.path, test, "--exact", "--nocapture"]
+                command = [binary.path, test, "--exact", "--include-ignored", "--nocapture"]
                 yield Job(
                     self.name,
                     name,
                     command,
                     TEST_TIMEOUT_S,
                     binary.directory,
-                    environment,
+                    environment | ({"DFS_PLAIN_TEST": "1"} if is_plain else {}),
                     is_expensive=name.startswith(expensive),
                 )
 

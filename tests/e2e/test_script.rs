@@ -12,6 +12,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// that its owner cannot read, which must not fail the run.
 const TEST_BINARY: &str = r#"case "$*" in
     *--ignored) echo 'ignored: test' ;;
+    --exact*) echo 'test ignored ... ignored, slow'; echo "test $MARKED ... ignored, requires root" ;;
     --list*) for name in $TESTS ignored; do echo "$name: test"; done ;;
     pass*) mkdir -p "$TMPDIR/$1/sealed/child" && chmod 0 "$TMPDIR/$1/sealed" ;;
     crash*) kill -ABRT $$ ;;
@@ -46,7 +47,7 @@ fn write_script(path: &Path, text: &str) {
 }
 
 /// The exit code and the output of `scripts/test`.
-fn run(arguments: &[&str], variable: (&str, &str), ci: bool) -> (i32, String) {
+fn run(arguments: &[&str], variables: &[(&str, &str)], ci: bool) -> (i32, String) {
     dfs_fixtures::require_program("python3");
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("debug")).unwrap();
@@ -60,7 +61,7 @@ fn run(arguments: &[&str], variable: (&str, &str), ci: bool) -> (i32, String) {
         write_script(&dir.path().join(name), text);
     }
     let mut command = Command::new(programs::workspace().join("scripts/test"));
-    command.args(arguments).envs([variable]).env("CI", ci.to_string());
+    command.args(arguments).envs(variables.iter().copied()).env("CI", ci.to_string());
     command.env("DFS_TEST_DIR", dir.path()).env("CARGO_TARGET_DIR", dir.path());
     command.env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap()));
     command.env_remove("DFS_WITHOUT_SERVICES");
@@ -85,7 +86,7 @@ fn failures_crashes_and_skips_are_counted() {
         ("skip pass", true, 1, "1 passed, 0 failed, 1 skipped"),
         ("skip crash fail", false, 1, "0 passed, 2 failed, 1 skipped"),
     ] {
-        assert_outcome(&run(&["unit"], ("TESTS", tests), ci), code, line);
+        assert_outcome(&run(&["unit"], &[("TESTS", tests)], ci), code, line);
     }
 }
 
@@ -113,13 +114,13 @@ fn suites_that_run_as_one_job_are_counted_from_their_output() {
             "4 passed, 0 failed, 1 skipped",
         ),
     ] {
-        assert_outcome(&run(&["fmt"], ("STEPS", &steps.join("\n")), ci), code, line);
+        assert_outcome(&run(&["fmt"], &[("STEPS", &steps.join("\n"))], ci), code, line);
     }
 }
 
 #[test]
 fn output_explains_failures_and_names_skipped_tests() {
-    let (_, output) = run(&["unit"], ("TESTS", "fail skip"), false);
+    let (_, output) = run(&["unit"], &[("TESTS", "fail skip")], false);
     assert!(output.contains("FAILED stub fail\n"), "{output}");
     assert!(output.contains("the reason of fail\n"), "{output}");
     assert!(output.contains("requires vim (apt install vim):\n  stub skip\n"), "{output}");
@@ -128,7 +129,7 @@ fn output_explains_failures_and_names_skipped_tests() {
 
 #[test]
 fn only_the_default_run_leaves_out_tests_with_services() {
-    let tests = ("TESTS", "pass service");
+    let tests = &[("TESTS", "pass service")];
     let (status, output) = run(&[], tests, true);
     let unit = output.lines().find_map(|line| line.strip_prefix("unit ")).unwrap_or_default();
     assert_eq!((status, Vec::from_iter(unit.split_whitespace())), (0, vec!["1", "0", "0"]));
@@ -139,7 +140,14 @@ fn only_the_default_run_leaves_out_tests_with_services() {
 }
 
 #[test]
+fn ignored_test_runs_only_if_its_reason_is_a_prerequisite() {
+    let (status, output) = run(&["unit"], &[("TESTS", "pass"), ("MARKED", "fail")], true);
+    assert!(output.contains("FAILED stub fail\n"), "{output}");
+    assert_outcome(&(status, output), 1, "1 passed, 1 failed, 0 skipped");
+}
+
+#[test]
 fn selection_of_nothing_is_an_error() {
-    assert_eq!(run(&["unit", "-k", "nothing"], ("TESTS", "pass"), false).0, 1);
-    assert_eq!(run(&["nothing"], ("TESTS", "pass"), false).0, 2);
+    assert_eq!(run(&["unit", "-k", "nothing"], &[("TESTS", "pass")], false).0, 1);
+    assert_eq!(run(&["nothing"], &[("TESTS", "pass")], false).0, 2);
 }

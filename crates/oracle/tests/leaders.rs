@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 #[tokio::test]
+#[ignore = "requires ZooKeeper"]
 async fn one_server_leads_and_the_standby_takes_over() {
     let server = zookeeper::Server::start();
     let cluster = format!("{}/site/dfs", server.address);
@@ -31,6 +32,7 @@ async fn one_server_leads_and_the_standby_takes_over() {
 }
 
 #[tokio::test]
+#[ignore = "requires ZooKeeper"]
 async fn regression_server_without_its_quorum_confirms_no_leadership() {
     let servers = zookeeper::Server::pair();
     let leader = ZooKeeper::connect(&format!("{}/dfs", servers[0].address)).await.unwrap();
@@ -44,6 +46,7 @@ async fn regression_server_without_its_quorum_confirms_no_leadership() {
 }
 
 #[tokio::test]
+#[ignore = "requires ZooKeeper"]
 async fn stored_values_survive_a_zookeeper_restart() {
     let mut server = zookeeper::Server::start();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();
@@ -57,6 +60,7 @@ async fn stored_values_survive_a_zookeeper_restart() {
 }
 
 #[tokio::test]
+#[ignore = "requires ZooKeeper"]
 async fn regression_clients_create_nothing_and_nodes_get_the_acl_of_the_base_path() {
     let server = zookeeper::Server::start();
     let cluster = format!("{}/dfs", server.address);

@@ -252,6 +252,7 @@ fn health_of_a_single_server_names_files_with_lost_data() {
 }
 
 #[test]
+#[ignore = "requires sqlite3"]
 fn salvage_that_finds_no_inode_fails_and_changes_nothing() {
     dfs_fixtures::require_program("sqlite3");
     let mut world = World::new();

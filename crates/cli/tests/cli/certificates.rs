@@ -89,6 +89,7 @@ fn openssl(base_dir: &Path, script: &str) {
 }
 
 #[test]
+#[ignore = "requires openssl"]
 fn chains_bundles_and_traditional_keys_log_in_as_the_last_common_name() {
     let base_dir = World::without_server().base_dir;
     let script = r#"

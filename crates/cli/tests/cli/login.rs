@@ -217,6 +217,7 @@ fn certificate_is_renewed_in_time() {
 }
 
 #[test]
+#[ignore = "requires a free default port"]
 fn only_login_is_used_if_the_default_server_fails() {
     let server = SecuredServer::new();
     let laptop = server.invited("laptop", "--host --root");

@@ -5,6 +5,7 @@ use crate::world::{dfs, run};
 use std::process::Command;
 
 #[test]
+#[ignore = "requires man"]
 fn pages_are_valid_and_bash_completes_commands_and_options() {
     let dir = tempfile::tempdir().unwrap();
     let output = run(dfs().arg("manual").arg(dir.path()));

@@ -335,6 +335,7 @@ fn strict_object_has_no_name_before_its_bytes_are_durable() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn full_disk_leaves_no_trace() {
     let disk = TinyDisk::new(1 << 20);
     let (store, _) = ObjectStore::open(disk.path(), STRICT).unwrap();
@@ -356,6 +357,7 @@ fn full_disk_leaves_no_trace() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn reserve_is_kept_free() {
     let disk = TinyDisk::new(2 << 20);
     let options = Options { reserve: 1 << 20, ..STRICT };
@@ -368,6 +370,7 @@ fn reserve_is_kept_free() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "requires root"]
 async fn regression_admitted_object_keeps_its_space() {
     let disk = TinyDisk::new(2 << 20);
     let options = Options { reserve: 1 << 20, ..STRICT };
@@ -385,6 +388,7 @@ async fn regression_admitted_object_keeps_its_space() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "requires root"]
 async fn regression_admission_waits_for_an_object_that_counts_twice() {
     let disk = TinyDisk::new(2 << 20);
     let options = Options { reserve: 1 << 20, ..STRICT };

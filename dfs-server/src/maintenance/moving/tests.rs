@@ -20,6 +20,7 @@ fn open(path: &Path) -> impl MetaStore {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn round_trip_keeps_id_position_and_rows_and_retires_each_source() {
     let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
     let ([old, new], url) = (["old", "new"].map(|it| directory.path().join(it)), server.database());
@@ -55,6 +56,7 @@ fn round_trip_keeps_id_position_and_rows_and_retires_each_source() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn failed_move_changes_nothing_and_can_be_repeated() {
     let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
     let [one, other, new] = ["one", "other", "new"].map(|name| directory.path().join(name));

@@ -234,6 +234,7 @@ fn curl(site: &Site, url: &str, args: &[&str]) -> Option<String> {
 }
 
 #[test]
+#[ignore = "requires curl"]
 fn non_loopback_page_uses_tls_and_protects_its_token() {
     run(async {
         // This does not look like a loopback address, but no other host can reach it.

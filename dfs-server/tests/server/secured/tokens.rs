@@ -92,6 +92,7 @@ fn invitation_refuses_empty_values_and_warns_about_a_missing_path() {
 }
 
 #[test]
+#[ignore = "requires openssl"]
 fn certificate_for_https_passes_strict_verification() {
     run(async {
         let site = Site::start_with_page("[::ffff:127.0.0.1]:0").await;

@@ -233,6 +233,7 @@ fn sqlite_store_refuses_all_after_a_failed_sync() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn sqlite_store_on_full_disk_reports_no_space_and_stays_intact() {
     let disk = crate::disk::tests::TinyDisk::new(8 << 20);
     let dir = DataDir::open(disk.path()).unwrap();

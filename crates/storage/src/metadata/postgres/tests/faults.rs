@@ -20,6 +20,7 @@ fn is_unavailable(store: &PostgresStore) -> bool {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn calls_and_a_start_wait_through_an_outage() {
     let mut server = Server::start();
     let url = server.database();
@@ -44,6 +45,7 @@ fn calls_and_a_start_wait_through_an_outage() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn commit_whose_request_or_reply_is_lost_takes_effect_once() {
     let server = Server::start_on_loopback();
     let relay = Relay::to(server.port());
@@ -60,6 +62,7 @@ fn commit_whose_request_or_reply_is_lost_takes_effect_once() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn regression_cancelled_commit_is_sent_again() {
     let server = Server::start();
     let url = server.database();
@@ -77,6 +80,7 @@ fn regression_cancelled_commit_is_sent_again() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn regression_interrupted_commit_still_waits_for_the_synchronous_standby() {
     let server = Server::start();
     let url = server.database();
@@ -113,6 +117,7 @@ fn regression_interrupted_commit_still_waits_for_the_synchronous_standby() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn regression_rollback_stops_the_store_and_no_epoch_or_number_repeats() {
     let server = Server::start();
     let url = server.database();
@@ -136,6 +141,7 @@ fn regression_rollback_stops_the_store_and_no_epoch_or_number_repeats() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn lost_commit_is_noticed_by_a_commit_a_flush_and_an_idle_leader() {
     let server = Server::start();
     for case in ["commit", "flush", "idle"] {
@@ -157,6 +163,7 @@ fn lost_commit_is_noticed_by_a_commit_a_flush_and_an_idle_leader() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn leader_that_was_superseded_changes_nothing() {
     let server = Server::start();
     let url = server.database();
@@ -168,6 +175,7 @@ fn leader_that_was_superseded_changes_nothing() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn former_primary_that_is_listed_first_is_not_used() {
     let (former, present) = (Server::start(), Server::start());
     let (behind, ahead) = (former.database(), present.database());

@@ -82,6 +82,7 @@ fn check(server: &Server, cases: &[(&str, &str)]) {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn sslmode_decides_about_encryption_and_verification_as_in_libpq() {
     let mut server = secured();
     check(&server, &[("user=postgres sslmode=require", "does not support TLS")]);
@@ -132,6 +133,7 @@ fn sslmode_decides_about_encryption_and_verification_as_in_libpq() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn wrong_password_or_database_is_reported_without_the_password() {
     let mut server = secured();
     serve_tls(&mut server, "own", "TLSv1.3");

@@ -29,6 +29,7 @@ fn commit(store: &PostgresStore, epoch: u16, n: u64) -> Result<()> {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn postgres_store_passes_the_suite() {
     let server = Server::start();
     // Few cases, because each read is a round trip to another process.
@@ -36,6 +37,7 @@ fn postgres_store_passes_the_suite() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn store_works_through_pgbouncer_in_transaction_mode() {
     let server = Server::start();
     let (_pooler, url) = server.pooler(&server.database());
@@ -58,6 +60,7 @@ fn store_works_through_pgbouncer_in_transaction_mode() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn empty_database_gets_no_tables_until_a_server_leads() {
     let server = Server::start();
     let url = server.database();
@@ -68,6 +71,7 @@ fn empty_database_gets_no_tables_until_a_server_leads() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn regression_batch_of_any_length_is_committed() {
     let server = Server::start();
     let (store, epoch) = leader(&server.database());
@@ -83,6 +87,7 @@ fn regression_batch_of_any_length_is_committed() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn regression_attributes_of_a_listing_take_one_prepared_statement() {
     let server = Server::start_on_loopback();
     let relay = Relay::to(server.port());
@@ -103,6 +108,7 @@ fn regression_attributes_of_a_listing_take_one_prepared_statement() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn rows_about_many_inodes_take_no_statement_for_each() {
     let server = Server::start_on_loopback();
     let relay = Relay::to(server.port());
@@ -119,6 +125,7 @@ fn rows_about_many_inodes_take_no_statement_for_each() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn regression_rows_that_change_with_every_commit_are_not_looked_up_by_key() {
     let server = Server::start();
     let url = server.database();
@@ -137,6 +144,7 @@ fn regression_rows_that_change_with_every_commit_are_not_looked_up_by_key() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn commit_changes_no_other_row_that_has_taken_a_known_address() {
     let server = Server::start();
     let url = server.database();
@@ -155,6 +163,7 @@ fn commit_changes_no_other_row_that_has_taken_a_known_address() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn commits_reuse_their_plans_until_the_tables_have_grown() {
     let server = Server::start_on_loopback();
     let relay = Relay::to(server.port());
@@ -169,6 +178,7 @@ fn commits_reuse_their_plans_until_the_tables_have_grown() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn corrupt_row_is_an_error_and_rows_of_an_earlier_release_are_not() {
     let server = Server::start();
     let url = server.database();
@@ -203,6 +213,7 @@ fn corrupt_row_is_an_error_and_rows_of_an_earlier_release_are_not() {
 }
 
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn copy_is_one_snapshot_with_the_id_and_the_position() {
     let server = Server::start();
     let (store, _) = leader(&server.database());
