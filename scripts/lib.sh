@@ -56,14 +56,14 @@ install_test_packages() {
     [ ${#packages[@]} -eq 0 ] || install_packages "${packages[@]}"
 }
 
-# Puts SeaweedFS, the S3 server of the tests, into PATH. Debian has no package of it.
-install_s3_server() {
-    local prefix=${CARGO_TARGET_DIR:-$ROOT/target}/seaweedfs
-    have weed && return 0
-    if [ ! -x "$prefix/bin/weed" ]; then
+# install_from_conda PROGRAM PACKAGE=VERSION: puts a program that Debian lacks into PATH.
+install_from_conda() {
+    local prefix=${CARGO_TARGET_DIR:-$ROOT/target}/${2%=*}
+    have "$1" && return 0
+    if [ ! -x "$prefix/bin/$1" ]; then
         have micromamba || return 1
-        say "installing: seaweedfs"
-        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge seaweedfs=4.18 >/dev/null || return 1
+        say "installing: ${2%=*}"
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$2" >/dev/null || return 1
     fi
     PATH=$PATH:$(realpath "$prefix")/bin
 }

@@ -25,7 +25,7 @@ jobs:
           # Some suites build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      # scripts/test installs SeaweedFS with it.
+      # scripts/test installs SeaweedFS and cargo-deny with it.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -25,7 +25,7 @@ pub mod status;
 pub mod window;
 
 /// Generated messages and services.
-#[allow(missing_docs, clippy::all)]
+#[allow(missing_docs, clippy::all, clippy::too_many_lines)]
 pub mod v1 {
     tonic::include_proto!("dfs.v1");
 

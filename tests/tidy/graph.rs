@@ -1,10 +1,7 @@
-//! Checks the dependencies between crates, the purity of the core, and duplicate dependency
-//! versions.
+//! Checks the dependencies between crates, and the purity of the core.
 
 use crate::assert_none;
-use crate::licences::strings_of;
 use crate::source::{code, files, line_of, read, words};
-use std::collections::BTreeMap;
 
 /// Each crate's directory, and the workspace crates that it may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
@@ -54,7 +51,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/sync", &["dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-threads"]),
     (
         "crates/cli",
-        &["dfs-bucket", "dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-sync", "dfs-threads", "dfs-tls"],
+        &[
+            "dfs-bucket",
+            "dfs-client",
+            "dfs-core",
+            "dfs-paths",
+            "dfs-proto",
+            "dfs-sync",
+            "dfs-threads",
+            "dfs-tls",
+        ],
     ),
     ("crates/library", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
     ("dfs-pfs", &["dfs-library"]),
@@ -123,26 +129,4 @@ fn dependencies(directory: &str, table: &str) -> Vec<String> {
     let lines = text.lines().skip_while(|l| *l != format!("[{table}]")).skip(1);
     let entries = lines.take_while(|l| !l.starts_with('['));
     entries.filter_map(|l| l.split_once(['.', ' ', '='])).map(|(name, _)| name.to_owned()).collect()
-}
-
-/// A second version of a dependency adds build time, size and audit work. If another dependency
-/// forces one, `deny.toml` lists it.
-#[test]
-fn graph_has_no_duplicates_without_reason() {
-    let lock = read("Cargo.lock");
-    let mut versions: BTreeMap<&str, usize> = BTreeMap::new();
-    for line in lock.lines() {
-        if let Some(name) = line.strip_prefix("name = \"") {
-            *versions.entry(name.trim_end_matches('"')).or_default() += 1;
-        }
-    }
-    let skipped = strings_of("deny.toml", "skip");
-    let doubled: Vec<&str> = versions.into_iter().filter(|v| v.1 > 1).map(|v| v.0).collect();
-    let unlisted = doubled.iter().filter(|d| !skipped.iter().any(|s| s == **d));
-    assert_none(
-        "each dependency must have one version",
-        unlisted.map(|d| format!("{d}: see cargo tree -d")).collect(),
-    );
-    let needless = skipped.iter().filter(|s| !doubled.contains(&s.as_str()));
-    assert_none("deny.toml must list only duplicated crates", needless.cloned().collect());
 }

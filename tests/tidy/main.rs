@@ -6,7 +6,6 @@
 mod docs;
 mod graph;
 mod layers;
-mod licences;
 mod modules;
 mod owners;
 mod rows;

@@ -132,6 +132,7 @@ impl Session {
 }
 
 /// A request for another user's data or session, and the members that must be refused.
+#[allow(clippy::too_many_lines)] // one row per call
 #[allow(clippy::needless_update)] // some requests have no other field
 pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<u8>, &'static str) {
     let (dir, ino, user, name) = (scene.dir, scene.file, root(), Bytes::from_static(b"file"));
