@@ -88,12 +88,57 @@ require_rust() {
     have cc || ensure_packages cc:gcc cc:libc6-dev || die "a C compiler is needed (SQLite is built in)"
 }
 
-# Checks what a mount needs of this machine.
+is_root() { [ "$(id -u)" -eq 0 ]; }
+
+# Exits unless the caller is root and can mount.
 require_mounts() {
-    [ "$(id -u)" -eq 0 ] || die "run this as root: it mounts file systems"
-    [ -e /dev/fuse ] || modprobe fuse 2>/dev/null || true
-    [ -e /dev/fuse ] || die "/dev/fuse is missing: load the kernel module 'fuse' (in a container: --device /dev/fuse --cap-add SYS_ADMIN)"
+    local obstacle
+    is_root || die "run this as root: it mounts file systems"
+    obstacle=$(mount_obstacle "${TMPDIR:-/tmp}")
+    [ -z "$obstacle" ] || die "cannot mount: $obstacle"
 }
+
+# mount_obstacle DIR: prints why the caller cannot mount FUSE below DIR, and a remedy on a second
+# line. Prints nothing if a trial mount succeeds.
+mount_obstacle() {
+    local error
+    local container="start a container with --device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined"
+    [ -e /dev/fuse ] || modprobe fuse 2>/dev/null || true
+    if [ ! -e /dev/fuse ]; then
+        printf '%s\n' "/dev/fuse is missing." "Run 'modprobe fuse' as root, or $container."
+    elif ! error=$({ : <>/dev/fuse; } 2>&1); then
+        printf '%s\n' "/dev/fuse cannot be opened: ${error##*: }." "Run 'chmod 666 /dev/fuse' as root, or $container."
+    elif ! is_root && ! have fusermount3; then
+        printf '%s\n' "fusermount3 is not installed." "Run 'apt install fuse3' as root."
+    elif error=$(trial_mount "$1" 2>&1); then
+        return 0
+    elif is_root; then
+        printf '%s\n' "a trial mount failed: ${error%%$'\n'*}" "Give root CAP_SYS_ADMIN: $container."
+    elif grep -q '^NoNewPrivs:.1' /proc/self/status; then
+        printf '%s\n' "the no_new_privs flag of this process disables fusermount3." \
+            "Use a shell outside this sandbox, or a container without no-new-privileges."
+    elif [ ! -u "$(command -v fusermount3)" ]; then
+        printf '%s\n' "fusermount3 is not set-user-ID." "Run 'chmod 4755 $(command -v fusermount3)' as root."
+    else
+        printf '%s\n' "a trial mount failed: ${error##*$'\n'}" "Use a directory other than $1, or $container."
+    fi
+}
+
+# trial_mount DIR: mounts and unmounts a FUSE file system that has no daemon.
+trial_mount() (
+    point=$(mktemp -d -p "$1" --suffix .dfs-probe) || exit
+    trap 'detach_one "$point" 2>/dev/null; rmdir "$point"' EXIT
+    if is_root; then
+        mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dfs-probe "$point" 3<>/dev/fuse
+    elif have perl; then
+        # fusermount3 returns the device over a socket pair, which bash cannot create.
+        perl -MSocket -e '$^F = 255; socketpair(my $ours, my $theirs, AF_UNIX, SOCK_STREAM, 0);
+            $ENV{_FUSE_COMMFD} = fileno $theirs; exec "fusermount3", "--", @ARGV;
+            die "cannot run fusermount3: $!\n"' "$point"
+    else
+        [ -u "$(command -v fusermount3)" ] && ! grep -q '^NoNewPrivs:.1' /proc/self/status
+    fi
+)
 
 # build PROFILE: builds the programs and sets BIN to their folder, unless DFS_BIN_DIR names one
 # that has them. A debug build is a part of the build of scripts/test, and takes further cargo
@@ -148,13 +193,11 @@ start_server() {
     setsid "${SERVER_IN[@]}" "$BIN/dfs-server" --data "$dir/data" --listen "$addr" "$@" \
         >"$dir/server.out" 2>>"$dir/server.log" </dev/null &
     SERVER_PID=$!
-    # The shell does not comment on its end.
-    disown "$SERVER_PID"
+    record_job "$dir/server.pid" "$dir/data"
     if ! until_true "$SERVER_START_S" server_ready "$dir"; then
         tail -n 20 "$dir/server.log" >&2
         die "the server did not start, see $dir/server.log"
     fi
-    echo "$SERVER_PID" >"$dir/server.pid"
     echo "$addr" >"$dir/server.addr"
 }
 
@@ -175,34 +218,57 @@ is_mounted() { mountpoint -q "$1" 2>/dev/null || grep -q " $1 fuse" /proc/mounts
 # unmount_one PATH: saves and unmounts; 1 if it stays.
 unmount_one() {
     is_mounted "$1" || return 0
-    umount "$1"
+    if is_root; then
+        umount "$1" || not is_mounted "$1" || return 1
+    else
+        # A user's mount with `-o events` can be briefly busy.
+        until_true 3 fusermount3 -uq "$1" || return 1
+    fi
     until_true "$STOP_S" not is_mounted "$1"
 }
+
+# detach_one PATH: unmounts lazily, also if the mount is in use.
+detach_one() { if is_root; then umount -l "$1"; else fusermount3 -uz "$1"; fi || true; }
 
 not() { ! "$@"; }
 
 # stop_cluster DIR: unmounts both, stops the server; nothing else is touched.
 stop_cluster() {
-    local dir=$1 name pid
+    local dir=$1 name
     for name in a b; do
         unmount_one "$dir/$name" || {
             warn "$dir/$name is in use, detaching it"
-            umount -l "$dir/$name" || true
+            detach_one "$dir/$name"
         }
         # Commits made at unmount are through when the daemon has let go of its cache.
         until_true "$STOP_S" cache_is_free "$dir/cache-$name" || warn "the daemon of $dir/$name is still saving data"
     done
-    pid=$(cat "$dir/server.pid" 2>/dev/null) || return 0
-    rm -f "$dir/server.pid"
-    is_our_server "$pid" "$dir" || return 0
-    kill "$pid" 2>/dev/null || return 0
-    until_true "$STOP_S" not alive "$pid" || kill -9 "$pid" 2>/dev/null || true
+    stop_process "$dir/server.pid" "$dir/data"
 }
 
-# A process number may have been given to somebody else since it was written down.
-is_our_server() {
-    tr '\0' '\n' <"/proc/$1/cmdline" 2>/dev/null | grep -qxF "$2/data"
+# record_job PID_FILE ARGUMENT: hands the latest background job over to `stop_process`. It stays a
+# job until its program runs, so that an interrupted script finds it in one of the two ways.
+record_job() {
+    echo $! >"$1"
+    until_true 2 has_argument $! "$2" || true
+    disown $! 2>/dev/null || true
 }
+
+# stop_process PID_FILE ARGUMENT: stops the process if its command line has that argument. The
+# check guards against a reused process ID.
+stop_process() {
+    local pid
+    pid=$(cat "$1" 2>/dev/null) || return 0
+    rm -f "$1"
+    has_argument "$pid" "$2" || return 0
+    kill "$pid" 2>/dev/null || return 0
+    until_true "$STOP_S" not has_argument "$pid" "$2" || kill -9 "$pid" 2>/dev/null || true
+}
+
+# has_argument PID ARGUMENT: false for a zombie, which a container without init never reaps.
+has_argument() { grep -qszxF -- "$2" "/proc/$1/cmdline"; }
+
+is_our_server() { has_argument "$1" "$2/data"; }
 
 cache_is_free() {
     [ -e "$1/dfs-fuse.lock" ] || return 0
@@ -212,7 +278,7 @@ cache_is_free() {
 # show_logs DIR: the last lines of each log of a cluster.
 show_logs() {
     local log
-    for log in "$1"/server.log "$1"/cache-*/log/dfs-fuse.log; do
+    for log in "$1"/server.log "$1"/sync-*.log "$1"/cache-*/log/dfs-fuse.log; do
         [ -s "$log" ] || continue
         say "--- last lines of $log" >&2
         tail -n 20 "$log" >&2
