@@ -1,45 +1,64 @@
-"""Checks that the public Rust API of a release still exists in the work tree.
+"""Checks that programs written for the last release's public Rust API compile with the work tree.
 
-Usage: python3 tests/surface/api/check.py COMMIT
+    scripts/test api                                       compare the work tree with the release
+    REWRITE=1 scripts/test api                             also update additions.txt
+    python3 -B tests/surface/api/check.py --record COMMIT  store COMMIT as the release
 
-Both trees are documented as rustdoc JSON with the same toolchain and reduced to one line per path,
-field, variant, method and trait implementation. Every line of the release must be a line of the
-work tree. There are no exemptions: keep the old item as deprecated code, and the old name of a type
-as a `pub use`. Additions pass, including new fields and variants, because protocol messages grow.
+The rustdoc JSON of the workspace is reduced to one line per path, field, variant, method and trait
+implementation. The work tree must have every line of release.txt.xz. There are no exemptions: keep
+the old item as deprecated code, and the old name of a type as a `pub use`. All other lines must be
+in additions.txt, so that a reviewer sees what the next release will promise.
+
+A new field, variant or required trait member is a break if it invalidates a literal, a `match` or
+an `impl`. Make a new type `#[non_exhaustive]` if it may grow. Generated protocol messages may grow.
+
+A new `#[doc(hidden)]` item is internal to the workspace: it is neither listed nor recorded.
 """
 
 import json
+import lzma
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import listing
 import planted
-from surface import Line, Surface
+from listing import Line
+from surface import Surface
 from syntax import Json
 
-ROOT = Path(__file__).resolve().parents[3]
-# Not the directory of the other suites: RUSTC_BOOTSTRAP makes cargo rebuild their dependencies.
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[2]
+RELEASE = HERE / "release.txt.xz"
+ADDITIONS = HERE / "additions.txt"
+# Not the directory of the other suites: these variables make cargo rebuild their dependencies.
 TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve() / "api"
 ENVIRONMENT = {
-    "CARGO_TARGET_DIR": str(TARGET),
+    "CARGO_INCREMENTAL": "0",
     "RUSTC_BOOTSTRAP": "1",
     "RUSTDOCFLAGS": "-Zunstable-options --output-format=json --document-hidden-items -Awarnings",
-    # Build scripts compile C code that never runs here.
-    "CFLAGS": "-O0",
+    # Nothing links the C libraries, so their build scripts get a dry run of the compiler.
+    "CFLAGS": "-###",
+    "AR": "true",
 }
+# The API of these crates is only what other crates re-export.
+INTERNAL_CRATES = ("dfs_nameserver",)
 
 
-def cargo(tree: Path, *arguments: str) -> bytes:
-    """Run cargo in a tree and return its output."""
-    command = ["cargo", *arguments, "--quiet", "--locked"]
-    return subprocess.check_output(command, cwd=tree, env=os.environ | ENVIRONMENT)
+def document(tree: Path, output: Path) -> Surface:
+    """Return the API of the libraries that other crates can depend on.
 
+    Each tree needs its own `output`, or cargo mistakes another tree's crates for its own.
+    """
 
-def document(tree: Path) -> dict[str, Json]:
-    """Return the rustdoc JSON of each library that other crates can depend on, by name."""
-    packages = json.loads(cargo(tree, "metadata", "--no-deps", "--format-version=1"))["packages"]
+    def cargo(*arguments: str) -> bytes:
+        environment = os.environ | ENVIRONMENT | {"CARGO_TARGET_DIR": str(output)}
+        command = ["cargo", *arguments, "--quiet", "--locked"]
+        return subprocess.check_output(command, cwd=tree, env=environment)
+
+    packages = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]
     libraries = {
         target["name"]: f"--package={package['name']}"
         for package in packages
@@ -47,62 +66,100 @@ def document(tree: Path) -> dict[str, Json]:
         if "lib" in target["kind"]
         and Path(package["manifest_path"]).relative_to(tree).parts[0] not in ("tests", "sim")
     }
-    # The trees share their dependencies, but cargo would mistake one's crates for the other's.
-    cargo(tree, "clean", *libraries.values())
-    shutil.rmtree(TARGET / "doc", ignore_errors=True)
-    cargo(tree, "doc", "--no-deps", "--lib", *libraries.values())
-    return {name: json.loads((TARGET / "doc" / f"{name}.json").read_bytes()) for name in libraries}
+    shutil.rmtree(output / "doc", ignore_errors=True)
+    # The default features add dependencies, but no declarations.
+    cargo("doc", "--no-deps", "--no-default-features", "--lib", *libraries.values())
+    documents: dict[str, Json] = {
+        name: json.loads((output / "doc" / f"{name}.json").read_bytes()) for name in libraries
+    }
+    return Surface(documents, [name for name in libraries if name not in INTERNAL_CRATES])
 
 
-def unpack(commit: str) -> Path:
-    """Extract a commit and return its directory."""
+def compiler() -> str:
+    """Return the version of the toolchain."""
+    return subprocess.check_output(["rustc", "--version"], cwd=ROOT, text=True).strip()
+
+
+def stored_release() -> tuple[str, set[Line]]:
+    """Return the commit and toolchain of the release, and its API."""
+    origin, text = lzma.decompress(RELEASE.read_bytes()).decode().split("\n", 1)
+    return origin, listing.from_text(text)
+
+
+def record(commit: str) -> None:
+    """Store the API of a commit as the release."""
+    _, previous = stored_release()
     tree = TARGET / "release"
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
     archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-    return tree
-
-
-def compare(release: Surface, current: Surface) -> tuple[set[Line], set[Line]]:
-    """Return the lines of both trees."""
-    # A type has the release's name in both listings, so that a renamed type with an alias matches.
-    return release.lines(release.names(release)), current.lines(current.names(release))
+    text = listing.to_text(document(tree, tree / "target").lines(previous))
+    RELEASE.write_bytes(lzma.compress(f"{commit}, listed with {compiler()}\n{text}".encode()))
+    shutil.rmtree(tree)
 
 
 def finds_planted_changes() -> bool:
     """Guard against a rustdoc format that this script would misread without an error."""
-    tree, surfaces = TARGET / "planted", []
-    (tree / "src").mkdir(parents=True, exist_ok=True)
-    for source in (planted.BEFORE, planted.AFTER):
-        for name, text in (planted.FILES | {"src/lib.rs": source}).items():
+    tree = TARGET / "planted"
+
+    def lines(files: dict[str, str], release: set[Line]) -> set[Line]:
+        for name, text in (planted.WORKSPACE | files).items():
+            (tree / name).parent.mkdir(parents=True, exist_ok=True)
             (tree / name).write_text(text)
-        surfaces.append(Surface(document(tree)))
-    expected, found = compare(*surfaces)
-    wrong = {subject for subject, _ in expected - found} ^ planted.BROKEN
+        return listing.from_text(listing.to_text(document(tree, tree / "target").lines(release)))
+
+    release = lines(planted.BEFORE, planted.RELEASED_HIDDEN)
+    breaks, additions = listing.compare(release, lines(planted.AFTER, release))
+    wrong = {subject for subject, _ in breaks} ^ planted.BROKEN
+    wrong |= ({subject for subject, _ in additions} - planted.BROKEN) ^ planted.ADDED
     for subject in sorted(wrong):
         print(f"FAILED: the check misjudges {subject} in planted.py")
     return not wrong
 
 
-def is_compatible(commit: str) -> bool:
-    """Print each line of the release that the work tree lacks, with its replacement."""
-    expected, found = compare(Surface(document(unpack(commit))), Surface(document(ROOT)))
-    missing, added = sorted(expected - found), sorted(found - expected)
-    for subject, declaration in missing:
+def is_compatible(origin: str, breaks: set[Line], additions: set[Line]) -> bool:
+    """Print each line of the release that the work tree breaks, with its replacement."""
+    for subject, declaration in sorted(breaks):
         print(f"FAILED: {subject}\n    was: {declaration}")
-        for now in (now for other, now in added if other == subject):
+        for now in sorted(now for other, now in additions if other == subject):
             print(f"    now: {now}")
-    print(f"{len(missing)} of {len(expected)} declarations of {commit} were removed or changed")
-    return not missing
+    print(f"{len(breaks)} declarations were removed or changed since {origin}")
+    if breaks and not origin.endswith(compiler()):
+        print("If this toolchain names standard types differently, --record that commit again.")
+    return not breaks
+
+
+def additions_are_listed(additions: set[Line]) -> bool:
+    """Print the difference between the additions and their listing."""
+    if "REWRITE" in os.environ:
+        ADDITIONS.write_text(listing.to_text(additions))
+    listed = listing.from_text(ADDITIONS.read_text())
+    for line in sorted(additions ^ listed):
+        print("+" if line in additions else "-", *line)
+    if additions != listed:
+        print(f"FAILED: {ADDITIONS.name} is outdated. If these lines are meant to be public, run")
+        print("    REWRITE=1 scripts/test api")
+    return additions == listed
 
 
 def main() -> int:
     """Return the exit status."""
-    if len(sys.argv) != 2 or sys.argv[1].startswith("-"):
-        print(__doc__, file=sys.stderr)
-        return 2
-    results = [finds_planted_changes(), is_compatible(sys.argv[1])]
+    match sys.argv[1:]:
+        case ["--record", commit] if not commit.startswith("-"):
+            record(commit)
+            print(f"Recorded {commit}. Run the check with REWRITE=1 to update {ADDITIONS.name}.")
+            return 0
+        case [_, *_]:
+            print(__doc__, file=sys.stderr)
+            return 2
+    origin, release = stored_release()
+    breaks, additions = listing.compare(release, document(ROOT, TARGET).lines(release))
+    results = [
+        finds_planted_changes(),
+        is_compatible(origin, breaks, additions),
+        additions_are_listed(additions),
+    ]
     passed, failed = results.count(True), results.count(False)
     print(f"test result: api. {passed} passed; {failed} failed; 0 ignored")
     return int(failed > 0)

@@ -1,15 +1,19 @@
 """Reduces the rustdoc JSON of a workspace to one line per public declaration."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import accumulate
+from pathlib import Path
 
+from listing import REQUIRES, UNNAMED, Line
 from syntax import Json, Syntax, variant
 
-Line = tuple[str, str]
-"""A public path and one fact about it."""
 Key = tuple[str, str]
 """The namespace of an item, and a path to it."""
 
+HIDDEN = "is hidden"
+"""A fact that only selects lines, and is not listed."""
 VALUES = ("function", "constant", "static")
 # The compiler derives these from private fields, and callers cannot name or rarely need them.
 IGNORED_TRAITS = (
@@ -54,7 +58,7 @@ class Crate:
 class Surface:
     """The public paths of a workspace, with re-exports resolved across its crates."""
 
-    def __init__(self, documents: dict[str, Json]) -> None:
+    def __init__(self, documents: dict[str, Json], roots: list[str]) -> None:
         self.crates = [Crate(document) for document in documents.values()]
         self.items: dict[Key, tuple[Crate, Json]] = {}
         for crate in self.crates:
@@ -63,12 +67,19 @@ class Surface:
                     self.items[definition] = crate, item
         self.paths: dict[Key, Key] = {}
         """The definition behind each public path."""
-        for name in documents:
+        self.hidden: set[str] = set()
+        """The paths of the `#[doc(hidden)]` members of modules."""
+        for name in roots:
             self.add(name, ("type", name), ())
 
     def add(self, path: str, definition: Key, parents: tuple[Key, ...]) -> None:
         """Record a public path and all paths below it."""
         self.paths[definition[0], path] = definition
+        if definition in self.items:
+            crate, item = self.items[definition]
+            children = crate.items(item["inner"].get("module", {}).get("items", []))
+            for child in filter(is_hidden, children):
+                self.hidden.add(f"{path}::{child['inner'].get('use', child)['name']}")
         if definition not in parents:
             for (_, name), child in self.exports(definition, ()).items():
                 self.add(f"{path}::{name}", child, (*parents, definition))
@@ -92,16 +103,21 @@ class Surface:
                 named[definition[0], (use or child)["name"]] = definition
         return globbed | named
 
-    def names(self, release: "Surface") -> dict[Key, str]:
+    def names(self, release: set[Line]) -> dict[Key, str]:
         """One public path for each definition: the shortest that the release has, if any."""
+        released = {subject for subject, _ in release}
 
         def rank(path: Key) -> tuple[bool, int, str]:
-            return path not in release.paths, path[1].count("::"), path[1]
+            return path[1] not in released, path[1].count("::"), path[1]
 
         return {self.paths[path]: path[1] for path in sorted(self.paths, key=rank, reverse=True)}
 
-    def lines(self, names: dict[Key, str]) -> set[Line]:
-        """List all declarations. The members of a type appear once, under its entry in `names`."""
+    def lines(self, release: set[Line]) -> set[Line]:
+        """List all declarations. The members of a type appear once, under its name in `release`.
+
+        A `#[doc(hidden)]` item is internal, unless `release` has it.
+        """
+        names = self.names(release)
         lines: set[Line] = set()
         for (_, path), definition in self.paths.items():
             if definition not in self.items:
@@ -118,7 +134,10 @@ class Surface:
             for item in crate.json["index"].values():
                 if block := item["inner"].get("impl"):
                     lines.update(implementation(crate, self.syntax(crate, names), block))
-        return lines
+        markers = {line for line in lines if line[1].startswith(HIDDEN)}
+        hidden = self.hidden | {subject for subject, _ in markers}
+        internal = hidden - {subject for subject, _ in release} | {UNNAMED.removesuffix("::")}
+        return {line for line in lines - markers if internal.isdisjoint(prefixes(line[0]))}
 
     def syntax(self, crate: Crate, names: dict[Key, str]) -> Syntax:
         """Return a printer that refers to types by their entries in `names`."""
@@ -126,17 +145,48 @@ class Surface:
         def name_of(reference: Json) -> str:
             definition = crate.definition(reference["id"]) or ("type", reference["path"])
             first, last = definition[1].split("::")[0], definition[1].split("::")[-1]
-            # A type without a public path can move freely within its crate.
+            # A type without a public path can move freely within the workspace.
             is_ours = ("type", first) in self.items
-            return names.get(definition, f"{first}::_::{last}") if is_ours else definition[1]
+            return names.get(definition, UNNAMED + last) if is_ours else definition[1]
 
         return Syntax(name_of)
+
+
+def prefixes(subject: str) -> Iterator[str]:
+    """Yield a subject, the paths that occur in it, and their parents."""
+    yield subject
+    for path in re.findall(r"[\w:']+", subject):
+        yield from accumulate(path.split("::"), "{}::{}".format)
+
+
+def is_hidden(item: Json) -> bool:
+    """Whether an item is `#[doc(hidden)]`."""
+    return {"other": "#[doc(hidden)]"} in item["attrs"]
+
+
+def is_generated(item: Json) -> bool:
+    """Whether a build script wrote the item, as prost does for the protocol."""
+    source = Path(item["span"]["filename"])
+    return source.is_absolute() and source.parent.name == "out"
+
+
+def has_default(member: Json) -> bool:
+    """Whether an implementation of a trait can omit this member."""
+    kind, it = variant(member["inner"])
+    return bool(it[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[kind]])
+
+
+def name_list(items: list[Json]) -> str:
+    """Format the names of items, in sorted order."""
+    return " ".join(sorted(item["name"] for item in items))
 
 
 def declarations(crate: Crate, syntax: Syntax, path: str, item: Json) -> Iterator[Line]:
     """Yield the lines of an item and of its fields, variants or trait members."""
     kind, it = variant(item["inner"])
     members: list[int | None] = []
+    if is_hidden(item):
+        yield path, HIDDEN
     match kind:
         case "function":
             yield path, syntax.function(it)
@@ -156,18 +206,21 @@ def declarations(crate: Crate, syntax: Syntax, path: str, item: Json) -> Iterato
             yield path, kind + (syntax.generics(it["generics"]) if kind == "struct" else "")
             is_private = fields["has_stripped_fields"] if isinstance(fields, dict) else False
             if not is_private and None not in members and "non_exhaustive" not in item["attrs"]:
-                yield path, f"has a {shape} literal"
+                required = "" if is_generated(item) else f" {{{name_list(crate.items(members))}}}"
+                yield path, f"has a {shape} literal{required}"
         case "enum":
             members = it["variants"]
             yield path, f"enum{syntax.generics(it['generics'])}"
+            if "non_exhaustive" not in item["attrs"] and not is_generated(item):
+                yield path, f"a match requires: {name_list(crate.items(members))}"
         case "trait":
             members = it["items"]
             yield path, f"trait{syntax.generics(it['generics'])}: {syntax.bounds(it['bounds'])}"
             if it["is_dyn_compatible"]:
                 yield path, "is dyn compatible"
-            for member in crate.items(members):
-                if member["inner"].get("function", {}).get("has_body"):
-                    yield f"{path}::{member['name']}", "has a default"
+            if not is_generated(item):
+                abstract = [member for member in crate.items(members) if not has_default(member)]
+                yield path, f"{REQUIRES} {name_list(abstract)}".strip()
         case "macro":
             yield path, "macro"
         case _:
