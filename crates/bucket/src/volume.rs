@@ -15,7 +15,6 @@ use dfs_proto::object_file::name;
 use dfs_threads::Threads;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
     other lacks; nothing was changed. Pass one key as --key-file and the other as --old-key-file";
@@ -288,7 +287,7 @@ impl Volume {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        let done = self.threads.blocking(&Handle::current(), async move { work() }).await;
+        let done = self.threads.spawn_blocking(async move { work() }).await;
         done.map_err(|_| FsError::new(Code::Unavailable, "the process is stopping"))
     }
 }

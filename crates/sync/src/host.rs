@@ -7,7 +7,6 @@ use dfs_threads::Threads;
 use nix::sys::inotify::{Inotify, InotifyEvent};
 use std::io::Write;
 use std::pin::Pin;
-use tokio::runtime::Handle;
 
 /// The next events of an inotify queue.
 pub type NextEvents<'a> = Pin<Box<dyn Future<Output = nix::Result<Vec<InotifyEvent>>> + Send + 'a>>;
@@ -37,7 +36,7 @@ impl dyn Host {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let running = self.threads().blocking(&Handle::current(), work);
+        let running = self.threads().spawn_blocking(work);
         async move { joined(running.await) }
     }
 

@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::task::ready;
 use std::thread;
 use std::time::Duration;
-pub use tasks::{boxed, spawn, spawn_blocking, spawn_on};
+pub use tasks::{Blocking, boxed, spawn, spawn_blocking, spawn_on};
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

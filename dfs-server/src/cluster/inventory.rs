@@ -7,10 +7,10 @@ use crate::nameserver::NameServer;
 use crate::nameserver::data::references::Holds;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::names::{Name, object_of};
+use dfs_core::Result;
 use dfs_core::collect::Usage;
 use dfs_core::extent::ObjectName;
 use dfs_core::stores::newest;
-use dfs_core::{Code, FsError, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -40,8 +40,7 @@ impl Inventory {
         work: impl FnOnce(&Inventory) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let me = self.clone();
-        let done = self.server.spawn_blocking(async move { work(&me) });
-        done.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
+        self.server.blocking(move |_| work(&me)).await
     }
 
     /// See [`Table::page`](super::table::Table::page).

@@ -10,7 +10,6 @@ use dfs_core::{Code, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use std::sync::Arc;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// The objects of a file store with their index. Synchronous methods block on the disk.
@@ -29,7 +28,7 @@ impl LocalReplicas {
         work: impl FnOnce(&LocalReplicas) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let me = self.clone();
-        let done = self.threads.blocking(&Handle::current(), async move { work(&me) });
+        let done = self.threads.spawn_blocking(async move { work(&me) });
         done.await.map_err(|_| interrupted())?
     }
 

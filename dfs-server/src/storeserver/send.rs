@@ -11,7 +11,6 @@ use dfs_proto::convert::extents_from;
 use dfs_proto::v1::{CopyHeader, ReadObjectRep};
 use dfs_proto::{objects, v1};
 use std::sync::Arc;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// The reply stream of a read.
@@ -104,7 +103,7 @@ impl FileStore {
         to: &ReadSender,
     ) -> Result<u64> {
         let (objects, to) = (self.objects.clone(), to.clone());
-        let read = self.local.threads.blocking(&Handle::current(), async move {
+        let read = self.local.threads.spawn_blocking(async move {
             let mut sent = 0;
             let send = |data: Bytes, crc| {
                 sent += data.len() as u64;

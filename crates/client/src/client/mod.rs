@@ -39,7 +39,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::RwLock;
-use tokio::task::JoinHandle;
 
 deprecated_names!(client);
 
@@ -179,8 +178,8 @@ impl Client {
     pub(crate) fn spawn_blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<T> {
-        self.config.threads.blocking(&self.runtime, work)
+    ) -> dfs_threads::Blocking<T> {
+        self.config.threads.spawn_blocking_on(&self.runtime, work)
     }
 
     /// Whether the server is believed to be unreachable.

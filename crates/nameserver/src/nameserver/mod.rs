@@ -310,7 +310,7 @@ impl NameServer {
         work: impl FnOnce(&NameServer) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let server = self.clone();
-        let done = self.spawn_blocking(async move { work(&server) }).await;
+        let done = self.state.spawn_blocking(async move { work(&server) }).await;
         done.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
     }
 
@@ -319,7 +319,7 @@ impl NameServer {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.state.spawn_blocking(work)
+        self.state.settings.threads.blocking(&tokio::runtime::Handle::current(), work)
     }
 
     /// The client's description of itself; empty if the session is gone.

@@ -394,7 +394,7 @@ impl Objects {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T> {
-        let done = self.threads.blocking(&Handle::current(), work).await;
+        let done = self.threads.spawn_blocking(work).await;
         done.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))
     }
 }

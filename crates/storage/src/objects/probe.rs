@@ -37,7 +37,8 @@ impl ObjectStore {
     pub async fn run_disk_checks(self, threads: Threads, interval: Duration) {
         loop {
             let (store, runtime) = (self.clone(), Handle::current());
-            let mut check = pin!(threads.blocking(&runtime, async move { store.check_disk() }));
+            let mut check =
+                pin!(threads.spawn_blocking_on(&runtime, async move { store.check_disk() }));
             let checked = match timeout(HUNG_AFTER, &mut check).await {
                 Ok(checked) => checked,
                 Err(_) => {

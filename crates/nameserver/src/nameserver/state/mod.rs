@@ -51,8 +51,6 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
-use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 
 /// The origin of the server's own operations. No session has this ID.
 pub const NOBODY: SessionId = SessionId(0);
@@ -159,8 +157,8 @@ impl State {
     pub fn spawn_blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<T> {
-        self.settings.threads.blocking(&Handle::current(), work)
+    ) -> dfs_threads::Blocking<T> {
+        self.settings.threads.spawn_blocking(work)
     }
 
     /// The inode that a directory entry refers to; `None` if it is missing or unreadable.

@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore, oneshot};
 use tokio::time::timeout;
 use upkeep::Findings;
@@ -278,7 +277,7 @@ impl BucketObjects {
         work: impl FnOnce(&Shared) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let shared = self.0.clone();
-        let done = self.0.threads.blocking(&Handle::current(), async move { work(&shared) }).await;
+        let done = self.0.threads.spawn_blocking(async move { work(&shared) }).await;
         done.map_err(|_| retry("the server is stopping"))?
     }
 }
