@@ -145,7 +145,7 @@ SUITES = [
         targets=("tidy",),
     ),
     Suite("deny", ALL, "licences, duplicates and sources of dependencies", needs_programs=False),
-    Suite("api", ALL, "the last release's Rust API is intact", needs_programs=False),
+    Suite("api", ALL, "the last release's Rust API is intact"),
     Suite("disk", ALL, "the cache and the metadata on a full disk", needs_programs=False),
     Suite("examples", ALL, "examples in the Rust library documentation"),
     Suite("python", ALL, "the Python package: tests, types and formatting"),

@@ -33,16 +33,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 RELEASE = HERE / "release.txt.xz"
 ADDITIONS = HERE / "additions.txt"
-# Not the directory of the other suites: these variables make cargo rebuild their dependencies.
-TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve() / "api"
-ENVIRONMENT = {
-    "CARGO_INCREMENTAL": "0",
-    "RUSTC_BOOTSTRAP": "1",
-    "RUSTDOCFLAGS": "-Zunstable-options --output-format=json --document-hidden-items -Awarnings",
-    # Nothing links the C libraries, so their build scripts get a dry run of the compiler.
-    "CFLAGS": "-###",
-    "AR": "true",
-}
+TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
 # The API of these crates is only what other crates re-export.
 INTERNAL_CRATES = ("dfs_nameserver",)
 
@@ -52,25 +43,29 @@ def document(tree: Path, output: Path) -> Surface:
 
     Each tree needs its own `output`, or cargo mistakes another tree's crates for its own.
     """
+    listings = output / "api/json"
+    environment = os.environ | {
+        "CARGO_TARGET_DIR": str(output),
+        "RUSTDOC": str(HERE / "rustdoc"),
+        "API_OUTPUT": str(listings),
+    }
 
     def cargo(*arguments: str) -> bytes:
-        environment = os.environ | ENVIRONMENT | {"CARGO_TARGET_DIR": str(output)}
         command = ["cargo", *arguments, "--quiet", "--locked"]
         return subprocess.check_output(command, cwd=tree, env=environment)
 
     packages = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]
-    libraries = {
-        target["name"]: f"--package={package['name']}"
+    libraries = [
+        target["name"]
         for package in packages
         for target in package["targets"]
         if "lib" in target["kind"]
         and Path(package["manifest_path"]).relative_to(tree).parts[0] not in ("tests", "sim")
-    }
-    shutil.rmtree(output / "doc", ignore_errors=True)
-    # The default features add dependencies, but no declarations.
-    cargo("doc", "--no-deps", "--no-default-features", "--lib", *libraries.values())
+    ]
+    shutil.rmtree(listings, ignore_errors=True)
+    cargo("test", "--workspace", "--doc")
     documents: dict[str, Json] = {
-        name: json.loads((output / "doc" / f"{name}.json").read_bytes()) for name in libraries
+        name: json.loads((listings / f"{name}.json").read_bytes()) for name in libraries
     }
     return Surface(documents, [name for name in libraries if name not in INTERNAL_CRATES])
 
@@ -89,7 +84,7 @@ def stored_release() -> tuple[str, set[Line]]:
 def record(commit: str) -> None:
     """Store the API of a commit as the release."""
     _, previous = stored_release()
-    tree = TARGET / "release"
+    tree = TARGET / "api/release"
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
     archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
@@ -101,7 +96,7 @@ def record(commit: str) -> None:
 
 def finds_planted_changes() -> bool:
     """Guard against a rustdoc format that this script would misread without an error."""
-    tree = TARGET / "planted"
+    tree = TARGET / "api/planted"
 
     def lines(files: dict[str, str], release: set[Line]) -> set[Line]:
         for name, text in (planted.WORKSPACE | files).items():
