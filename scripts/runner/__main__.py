@@ -60,7 +60,7 @@ def build(suites: list[Suite]) -> list[cargo.Binary]:
     targets = sorted({target for suite in suites for target in suite.test_targets()})
     if any(suite.needs_programs for suite in suites):
         # One command keeps all processors busy. With `build`, `--lib` and `--bins` exclude tests.
-        tests = ["--tests"] if "--lib" in targets else targets
+        tests = ["--tests", "--test=e2e"] if "--lib" in targets else targets
         cargo.build(["--lib", "--bins", "--examples", *tests])
     return cargo.build_tests(targets) if targets else []
 

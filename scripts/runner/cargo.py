@@ -43,8 +43,7 @@ class Binary:
         Of the ignored tests, it includes those that are ignored only for a prerequisite.
         """
         ignored = self._list("--ignored")
-        is_default_member = self.package != "dfs-tests"
-        tests = {name: is_default_member for name in self._list() if name not in ignored}
+        tests = {name: self.target != "e2e" for name in self._list() if name not in ignored}
         # Only a run prints the reasons. It executes none of these tests.
         reasons = _output([self.path, "--exact", "--format=pretty", *ignored]) if ignored else []
         return tests | {match[1]: False for line in reasons if (match := _REQUIRES.match(line))}

@@ -8,7 +8,7 @@
 //! # fn main() -> dfs_library::Result<()> {
 //! use std::time::Duration;
 //!
-//! # let Ok(server) = std::env::var("DFS_SERVER") else { return Ok(()) };
+//! # let Ok(server) = std::env::var("DFS_EXAMPLE_SERVER") else { return Ok(()) };
 //! # let server = server.as_str();
 //! let dfs = dfs_library::Session::open(server)?; // HOST[:PORT][/DIR]
 //! dfs.write("notes.txt", b"first line\n")?;

@@ -18,7 +18,7 @@ use std::path::Path;
 ///
 /// ```
 /// # fn main() -> dfs_library::Result<()> {
-/// # let Ok(server) = std::env::var("DFS_SERVER") else { return Ok(()) };
+/// # let Ok(server) = std::env::var("DFS_EXAMPLE_SERVER") else { return Ok(()) };
 /// # let dfs = dfs_library::Session::open(&server)?;
 /// # dfs.write("total", b"7")?;
 /// let mut change = dfs.transaction();

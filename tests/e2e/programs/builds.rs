@@ -15,10 +15,10 @@ fn cargo_build_of_the_smallest_crate() {
             format!("mkdir ws && cp -r '{0}/crates/core' '{0}/Cargo.lock' ws/", root.display());
         shell::script(STEP, a.path(), &copy);
         let manifest = std::fs::read_to_string(root.join("Cargo.toml")).unwrap();
-        let lines = manifest.lines().map(|line| match line.split(' ').next() {
-            Some("members") => "members = [\"core\"]",
-            Some("default-members") => "",
-            _ => line,
+        let members = manifest.lines().position(|line| line.starts_with("members")).unwrap();
+        let lines = manifest.lines().enumerate().map(|(number, line)| match number == members {
+            true => "members = [\"core\"]",
+            false => line,
         });
         let manifest: String = lines.flat_map(|line| [line, "\n"]).collect();
         std::fs::write(a.at("ws/Cargo.toml"), manifest).unwrap();
