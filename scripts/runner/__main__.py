@@ -13,14 +13,14 @@ from pathlib import Path
 
 import cargo
 import schedule
-from jobs import Job
+from jobs import Job, Tier
 from report import Report, duration
-from suites import SUITES, Suite, Tier
+from suites import SUITES, Suite
 
 HEADINGS = {
     Tier.DEFAULT: "default suites:",
     Tier.ALL: "--all adds the tests with ZooKeeper or PostgreSQL, the expensive ones, and:",
-    Tier.LONG: "--long adds these, which run one at a time:",
+    Tier.LONG: "--long adds the most expensive tests, and these, which run one at a time:",
 }
 # Prefixes of the variables that configure dfs and the database client.
 USER_SETTINGS = ("DFS_CACHE", "DFS_IDENTITIES", "DFS_SERVER", "DFS_ZOOKEEPER", "KRB5", "PG", "XDG_")
@@ -58,11 +58,10 @@ def parse_arguments() -> argparse.Namespace:
 def build(suites: list[Suite]) -> list[cargo.Binary]:
     """Build what the suites need, and return their test binaries."""
     targets = sorted({target for suite in suites for target in suite.test_targets()})
+    binaries = cargo.build_tests(targets) if targets else []
     if any(suite.needs_programs for suite in suites):
-        # One command keeps all processors busy. With `build`, `--lib` and `--bins` exclude tests.
-        tests = ["--tests", "--test=e2e"] if "--lib" in targets else targets
-        cargo.build(["--lib", "--bins", "--examples", *tests])
-    return cargo.build_tests(targets) if targets else []
+        cargo.build(["--lib", "--bins", "--examples"])
+    return binaries
 
 
 def set_environment(*, is_long: bool, is_complete: bool) -> None:
@@ -83,18 +82,19 @@ def run(arguments: argparse.Namespace) -> bool:
     tier = Tier.LONG if arguments.long else Tier.ALL if arguments.all else Tier.DEFAULT
     named = [suite for suite in SUITES if suite.name in arguments.suites]
     suites = named or [suite for suite in SUITES if suite.tier <= tier]
-    is_complete = bool(named or arguments.text) or tier > Tier.DEFAULT
-    set_environment(is_long=arguments.long, is_complete=is_complete)
+    # A selection includes its expensive jobs.
+    job_tier = Tier.LONG if named or arguments.text else tier
+    set_environment(is_long=arguments.long, is_complete=job_tier > Tier.DEFAULT)
 
     print(f"seed {os.environ['PROPTEST_RNG_SEED']}; building, which is slow the first time")
     binaries = build(suites)
     concurrent: list[Job] = []
     serial: list[Job] = []
-    left_out = 0
+    left_out: list[Job] = []
     for suite in suites:
         for job in (job for job in suite.jobs(binaries) if arguments.text in job.name):
-            if job.is_expensive and not is_complete:
-                left_out += 1
+            if job.tier > job_tier:
+                left_out.append(job)
             else:
                 (serial if suite.tier == Tier.LONG else concurrent).append(job)
     if not concurrent and not serial:

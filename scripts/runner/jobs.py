@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from enum import IntEnum
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -13,6 +14,14 @@ DEFERRED = "scripts/test --all"
 _LIBTEST = re.compile(r"^test result: (\S+) (\d+) passed; (\d+) failed", re.MULTILINE)
 _PYTEST = re.compile(r"^\d+ (?:passed|failed|skipped|error).* in [\d.]+s", re.MULTILINE)
 _CARGO_ERROR = re.compile(r"^error: (?:doc)?test failed", re.MULTILINE)
+
+
+class Tier(IntEnum):
+    """The smallest run that includes a suite or a job."""
+
+    DEFAULT = 0
+    ALL = 1
+    LONG = 2
 
 
 @dataclass(frozen=True)
@@ -27,8 +36,8 @@ class Job:
     environment: dict[str, str] = field(default_factory=dict)
     # A single test counts once, whatever it prints. A suite's counts come from its output.
     is_single: bool = True
-    # The default run leaves it out.
-    is_expensive: bool = False
+    # An expensive job belongs to a later tier than its suite.
+    tier: Tier = Tier.DEFAULT
 
 
 @dataclass(frozen=True)

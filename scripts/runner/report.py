@@ -8,7 +8,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from jobs import DEFERRED, Result
+from jobs import DEFERRED, Job, Result, Tier
 
 PROGRESS_EVERY_S = 1 if sys.stdout.isatty() else 60
 SLOWEST_SHOWN = 5
@@ -49,7 +49,7 @@ class Report:
             line = f"{erase}[{duration(now - self._started)}] {done} of {self._total} done"
             print(line, end="\n" if is_last else end, flush=True)
 
-    def summarize(self, left_out: int, *, allow_skips: bool) -> bool:
+    def summarize(self, left_out: list[Job], *, allow_skips: bool) -> bool:
         """Print the summary and return whether the run has passed. `left_out` jobs never ran."""
         self._failures()
         print("\nslowest:")
@@ -60,10 +60,13 @@ class Report:
         for suite in sorted({result.job.suite for result in self.results}):
             counts = _totals([result for result in self.results if result.job.suite == suite])
             print(f"{suite:<12}", *(f"{count:>7}" for count in counts))
-        if deferred := left_out + sum(result.deferred for result in self.results):
+        long = sum(job.tier == Tier.LONG for job in left_out)
+        if deferred := len(left_out) - long + sum(result.deferred for result in self.results):
             print(
                 f"\n`{DEFERRED}` also runs {deferred} expensive and cluster tests, and more suites."
             )
+        elif long:
+            print(f"\n`scripts/test --long` also runs {long} expensive tests, and more suites.")
         passed, failed, skipped = _totals(self.results)
         if skipped and not allow_skips:
             print("\nSkipped tests fail the run in CI.")

@@ -7,25 +7,16 @@ import os
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from enum import IntEnum
 from pathlib import Path
 
 from cargo import PROGRAMS, Binary
-from jobs import ROOT, Job
+from jobs import ROOT, Job, Tier
 
 # These only end a hung job. The tests have their own, shorter deadlines.
 TEST_TIMEOUT_S = 15 * 60
 SUITE_TIMEOUT_S = 45 * 60
-SAMPLE_SEEDS = 16
-FIXED_SEEDS = 300
-
-
-class Tier(IntEnum):
-    """The smallest run that includes a suite."""
-
-    DEFAULT = 0
-    ALL = 1
-    LONG = 2
+# The last fixed seed of each tier. The scenarios repeat every 64 seeds.
+LAST_SEEDS = {Tier.DEFAULT: 16, Tier.ALL: 128, Tier.LONG: 300}
 
 
 @dataclass(frozen=True)
@@ -67,7 +58,10 @@ class RustSuite(Suite):
     def jobs(self, binaries: list[Binary]) -> Iterator[Job]:
         """Yield one job per test."""
         environment = self.environment | _own_home()
-        expensive = tuple(_lines("scripts/runner/expensive.txt"))
+        later = {
+            Tier.LONG: tuple(_lines("scripts/runner/long.txt")),
+            Tier.ALL: tuple(_lines("scripts/runner/expensive.txt")),
+        }
         variant = f" ({self.name})" if self.environment else ""
         for binary in (binary for binary in binaries if binary.target in self.targets):
             for test, is_plain in binary.tests().items():
@@ -82,7 +76,7 @@ class RustSuite(Suite):
                     TEST_TIMEOUT_S,
                     binary.directory,
                     environment | ({"DFS_PLAIN_TEST": "1"} if is_plain else {}),
-                    is_expensive=name.startswith(expensive),
+                    tier=next((t for t in later if name.startswith(later[t])), Tier.DEFAULT),
                 )
 
 
@@ -93,10 +87,10 @@ class Simulations(Suite):
     def jobs(self, binaries: list[Binary]) -> Iterator[Job]:
         """Yield one job per seed."""
         recorded = {int(line.split()[0]) for line in _lines("tests/sim/regressions.txt")}
-        for seed in sorted(recorded.union(range(1, FIXED_SEEDS + 1))):
+        for seed in sorted(recorded.union(range(1, LAST_SEEDS[Tier.LONG] + 1))):
             name, command = f"dfs-sim seed {seed}", [str(PROGRAMS / "dfs-sim"), "--seed", str(seed)]
-            is_expensive = seed > SAMPLE_SEEDS and seed not in recorded
-            yield Job(self.name, name, command, TEST_TIMEOUT_S, is_expensive=is_expensive)
+            tier = min(t for t, last in LAST_SEEDS.items() if seed <= last or seed in recorded)
+            yield Job(self.name, name, command, TEST_TIMEOUT_S, tier=tier)
 
 
 def _lines(path: str) -> list[str]:
