@@ -110,6 +110,8 @@ mount_obstacle() {
         printf '%s\n' "/dev/fuse cannot be opened: ${error##*: }." "Run 'chmod 666 /dev/fuse' as root, or $container."
     elif ! is_root && ! have fusermount3; then
         printf '%s\n' "fusermount3 is not installed." "Run 'apt install fuse3' as root."
+    elif ! is_root && ! id -un >/dev/null 2>&1; then
+        printf '%s\n' "user $(id -u) has no name, which fusermount3 needs." "Add the user to /etc/passwd."
     elif error=$(trial_mount "$1" 2>&1); then
         return 0
     elif is_root; then
