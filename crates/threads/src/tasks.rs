@@ -1,8 +1,9 @@
 //! Spawns tasks without their concrete types.
 //!
-//! Tokio's task code is compiled anew for each type of future, up to four times. These functions
+//! Tokio's task code is compiled again for each type of future, up to four times. These functions
 //! box the work first, so that all tasks with one output type share that code. The price is one
-//! allocation per task. Blocking work has the most output types, so its output is boxed too.
+//! allocation per task. Blocking work has the most output types, so its output is boxed too, which
+//! takes up to two more.
 
 use crate::Threads;
 use std::any::Any;
