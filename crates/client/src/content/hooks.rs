@@ -1,5 +1,6 @@
 //! The content layer's handlers for events from the metadata layer and the session.
 
+use super::file::last_commit::LastCommit;
 use super::read::mappings;
 use super::{Content, lost_locks};
 use crate::client::{BoxFuture, ContentHooks, ReclaimState};
@@ -153,6 +154,7 @@ impl ContentHooks for Content {
             state.pins.clear();
             state.uploading.clear();
             state.batch = None;
+            state.last_commit = LastCommit::default();
         }
     }
 
@@ -168,6 +170,8 @@ impl ContentHooks for Content {
         // Callback promises are gone, so open files must be revalidated or held.
         for file in self.services.files.all() {
             file.lock().delayed_acks.keep_current = false;
+            // A restarted server may have lost the commit.
+            file.lock().last_commit = LastCommit::default();
             self.attr_changed(file.ino);
         }
     }

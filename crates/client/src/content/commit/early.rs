@@ -10,6 +10,7 @@ use crate::metadata::Key;
 use crate::pending::queue::{Place, SendOptions};
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
+use dfs_core::attr::Attr;
 use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
@@ -27,13 +28,15 @@ pub(crate) struct EarlyClose {
 impl EarlyClose {
     /// Sends a commit that follows the create in flight, and waits for both replies. `None` if the
     /// caller must send it in the normal way: the create is not in flight, other clients may know
-    /// the file, or the server has postponed the create.
+    /// the file, or the server has postponed the create. `record` gets the new attributes before
+    /// programs can.
     pub(super) async fn follow_create(
         &self,
         client: &Client,
         creds: &Credentials,
         request: &v1::CommitReq,
         made_at: Option<u64>,
+        record: impl FnOnce(&Attr),
     ) -> Option<Result<v1::CommitRep>> {
         let (ino, pending) = (Ino(request.ino), &client.pending);
         let is_possible = client.session.ordered_calls() && direct_send::is_allowed();
@@ -47,7 +50,7 @@ impl EarlyClose {
         // The server chooses the `ctime`, so programs get no attributes until it has replied.
         let hidden = [Key::Attr(ino)];
         client.metadata.begin_change(&hidden);
-        let outcome = commit_at(client, creds, request.clone(), &place).await;
+        let outcome = commit_at(client, creds, request.clone(), &place, record).await;
         client.metadata.end_change(&hidden);
         (outcome.is_ok() || !pending.creates.has(ino)).then_some(outcome)
     }
@@ -58,6 +61,7 @@ async fn commit_at(
     creds: &Credentials,
     request: v1::CommitReq,
     place: &Place,
+    record: impl FnOnce(&Attr),
 ) -> Result<v1::CommitRep> {
     let (stamp, answered) = (client.metadata.stamp(), client.pending.unflushed.answered());
     let (ino, is_unflushed) = (Ino(request.ino), request.later && client.session.relaxed());
@@ -67,6 +71,7 @@ async fn commit_at(
     let reply = outcome?;
     client.pending.unflushed.committed(answered, is_unflushed);
     let attr = convert::need_attr(reply.attr.clone())?;
+    record(&attr);
     client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
     Ok(reply)
 }

@@ -4,12 +4,12 @@ use super::plan::Piece;
 use crate::cache::Snapshot;
 use crate::content::file::State;
 use crate::content::file::batch::FinishedUploads;
+use crate::content::file::last_commit::ChangeTimes;
 use crate::content::file::view::View;
 use dfs_core::Result;
 use dfs_core::attr::{SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
 use dfs_core::inode_state::HeldLease;
-use dfs_core::time::Timestamp;
 use dfs_proto::window::Slot;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) struct Job {
     /// Whether the data changes, rather than only attributes.
     pub(super) content: bool,
     pub(super) staged: SetAttr,
-    pub(super) written_at: Option<Timestamp>,
+    pub(super) changed: ChangeTimes,
     /// How the changes that are not yet uploaded will be sent.
     pub(crate) pieces: Vec<Piece>,
     /// Uploads started ahead of the commit.
@@ -40,7 +40,8 @@ pub(crate) struct Job {
 impl Job {
     /// Attribute changes of the commit: a time set explicitly wins over that of the last write.
     pub(super) fn set(&self) -> SetAttr {
-        SetAttr { mtime: self.staged.mtime.or(self.written_at.map(SetTime::To)), ..self.staged }
+        let mtime = self.staged.mtime.or(self.changed.written_at.map(SetTime::To));
+        SetAttr { mtime, ..self.staged }
     }
 }
 
@@ -58,7 +59,7 @@ impl State {
         unless_newer(&mut now.gid, then.gid);
         unless_newer(&mut now.atime, then.atime);
         unless_newer(&mut now.mtime, then.mtime);
-        unless_newer(&mut self.written_at, job.written_at);
+        unless_newer(&mut self.written_at, job.changed.written_at);
         // A later write needs the flag again in its own commit.
         now.drop_suid &= self.written_at.is_some();
     }

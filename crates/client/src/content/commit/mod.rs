@@ -267,7 +267,7 @@ impl Committer {
             Some(ahead) if ahead.held.fence == held.fence => Some(ahead),
             other => state.abandon_uploads(other),
         };
-        let (view, staged, written_at) = (Arc::clone(&state.view), state.staged, state.written_at);
+        let (view, staged, changed) = (Arc::clone(&state.view), state.staged, state.change_times());
         let content = view.working.has_work();
         let snapshot = view.working.dirty_snapshot();
         state.snapshot_taken(unit);
@@ -300,7 +300,7 @@ impl Committer {
             snapshot,
             content,
             staged,
-            written_at,
+            changed,
             pieces,
             ahead,
             uploaded,
@@ -355,6 +355,7 @@ impl Committer {
             self.sender.send_create(file.ino).await?;
         }
         extents.sort_by_key(|extent| extent.range.start);
+        let written_at = job.changed.written_at.filter(|_| job.staged.mtime.is_none());
         let mut request = v1::CommitReq {
             caller: None,
             ino: file.ino.0,
@@ -373,14 +374,14 @@ impl Committer {
             is_partial: job.rest.is_some(),
             pack_crc: job.attached.as_ref().map(|_| convert::inline_crc(&extents)),
             // The RPC layer replaces the value at each attempt.
-            sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),
+            sent_at: written_at.map(convert::time_to),
         };
         file.lock().is_sending = true;
-        let first = self.sender.send_commit(file, request.clone(), purpose).await;
+        let first = self.sender.send_commit(file, request.clone(), job.changed, purpose).await;
         let reply = match first {
             Err(e) if e.code == Code::StaleVersion => {
                 request.base_ver = self.own_newer_base(file, job, e).await?;
-                self.sender.send_commit(file, request, purpose).await?
+                self.sender.send_commit(file, request, job.changed, purpose).await?
             }
             other => other?,
         };

@@ -8,6 +8,7 @@ use super::CommitPurpose;
 use crate::cache::Cache;
 use crate::client::{Client, change};
 use crate::content::file::File;
+use crate::content::file::last_commit::{ChangeTimes, LastCommit};
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::direct_send;
@@ -20,7 +21,7 @@ use crate::pending::queue::{SendOptions, lost_lock};
 use crate::recovered::{Meta, RecoveryArea};
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
-use dfs_core::attr::Kind;
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::change_queue::{Change, ChangeKind, Order, Stage};
 use dfs_core::inode_state::Event;
 use dfs_core::limits::RESERVED_PER_REQUEST;
@@ -60,20 +61,26 @@ impl CommitSender {
         &self,
         file: &Arc<File>,
         request: v1::CommitReq,
+        carried: ChangeTimes,
         purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
+        let record = |attr: &Attr| file.lock().last_commit = LastCommit::new(carried, attr);
         let (uid, made_at) = last_write(file);
         self.services.client.enqueue_locks(uid, Some(file.ino)).await;
         if let Some(close) = purpose.early().filter(|close| close.follows_create) {
             let creds = self.commit_credentials(file.ino).await?;
-            let following = close.follow_create(&self.services.client, &creds, &request, made_at);
+            let client = &self.services.client;
+            let following = close.follow_create(client, &creds, &request, made_at, record);
             if let Some(outcome) = Box::pin(following).await {
                 return outcome;
             }
         }
         let create_guard = self.services.client.pending.creates.begin(file.ino).await;
         let sent = purpose.early().map(|close| close.sent.clone());
-        self.send_with_create(file.ino, Some(file), create_guard, request, sent).await
+        let reply =
+            self.send_with_create(file.ino, Some(file), create_guard, request, sent).await?;
+        record(&convert::need_attr(reply.attr.clone())?);
+        Ok(reply)
     }
 
     /// Sends a commit, with the deferred create `create_guard` if there is one.

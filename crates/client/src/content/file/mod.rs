@@ -2,6 +2,7 @@
 
 pub(super) mod batch;
 pub(super) mod handle;
+pub(super) mod last_commit;
 pub(super) mod manifest;
 pub(super) mod merge;
 pub(super) mod outdated;
@@ -24,6 +25,7 @@ use dfs_core::name::Name;
 use dfs_core::open_mode::OpenMode;
 use dfs_core::time::Timestamp;
 use dfs_core::{Fence, FsError, Ino};
+use last_commit::{ChangeTimes, LastCommit};
 use outdated::OutdatedPages;
 use parking_lot::{Mutex, MutexGuard};
 use std::borrow::Cow;
@@ -99,6 +101,8 @@ pub(crate) struct State {
     pub(crate) writer: u32,
     /// When attributes were last staged, by the same clock.
     pub(crate) staged_at: Timestamp,
+    /// Recorded before any reader of attributes that waits for the commit continues.
+    pub(crate) last_commit: LastCommit,
     /// What the kernel's page cache may hold.
     pub(crate) pages: Pages,
     /// How the kernel uses the inode, and for how many handles.
@@ -252,6 +256,7 @@ impl State {
             own_version: 0,
             writer: 0,
             staged_at: Timestamp::default(),
+            last_commit: LastCommit::default(),
             pages: Pages::Of(ver),
             mode: OpenMode::default(),
             passthrough_bytes: 0,
@@ -359,6 +364,7 @@ impl State {
     /// Overlays local changes on the server's attributes; false if there are none. A local version
     /// that is below `first_version` but newer than the server's was rolled back.
     pub(crate) fn overlay(&self, attr: &mut Attr, first_version: u64) -> bool {
+        let is_outdated = self.last_commit.update(attr);
         let (size, here) = (self.view.working.size(), self.view.working.version());
         let committed = here > attr.content_ver && here >= first_version && !self.is_lost();
         // No other client commits before the release, so a newer version includes our commit.
@@ -369,21 +375,21 @@ impl State {
             if is_behind {
                 attr.size = self.size_of_pages();
             }
-            return is_behind;
+            return is_behind || is_outdated;
         }
         // Holes do not count, because programs detect sparse files by the block count.
         let stored = attr.blocks.saturating_add(self.view.working.dirty_bytes().div_ceil(512));
         attr.size = size;
         attr.blocks = size.div_ceil(512).min(stored);
-        let settable = |attr: &Attr| (attr.mode, attr.uid, attr.gid, attr.atime, attr.mtime);
-        let on_server = settable(attr);
-        attr.mtime = self.written_at.unwrap_or(attr.mtime);
+        let ChangeTimes { written_at, staged_at } = self.last_commit.later(self.change_times());
+        attr.mtime = written_at.unwrap_or(attr.mtime);
+        attr.ctime = attr.ctime.max(written_at.max(staged_at).unwrap_or(attr.ctime));
         self.overlay_staged(attr);
-        // The time of a change is an estimate, which must not replace the `ctime` of its commit.
-        if attr.content_ver <= here || settable(attr) != on_server {
-            attr.ctime = attr.ctime.max(self.staged_at).max(self.written_at.unwrap_or_default());
-        }
         true
+    }
+
+    pub(crate) fn change_times(&self) -> ChangeTimes {
+        ChangeTimes { written_at: self.written_at, staged_at: Some(self.staged_at) }
     }
 
     fn overlay_staged(&self, attr: &mut Attr) {

@@ -3,10 +3,11 @@
 
 use super::creates::{DIR, alone_at, alone_with, make, stopped_clock};
 use super::rig::{Rig, asked, root, run};
+use crate::client::ContentHooks;
 use crate::clock::ManualClock;
 use crate::config::RetryPolicy;
 use crate::metadata::LocalChange;
-use dfs_core::attr::{SetAttr, SetTime};
+use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::{Code, Ino, Result, change_queue};
 use dfs_proto::v1;
 use std::sync::Arc;
@@ -180,34 +181,55 @@ fn second_close_of_a_new_file_follows_its_create_without_waiting() {
     }
 }
 
+/// The client's estimate of the server's clock can be ahead, so that the `ctime` of a commit is
+/// earlier than the change that it carries.
 #[test]
-fn regression_estimated_time_of_a_change_does_not_replace_the_ctime_of_its_commit() {
-    run(async {
-        let rig = sending().await;
-        let (ino, fh) = make(&rig, "a").unwrap();
-        rig.content.write(fh, 0, b"content", false).await.unwrap();
-        let file = rig.content.services.files.find(ino).unwrap();
-        // The reply to the commit is in the cache, but the file has yet to adopt its version.
-        let mut replied = rig.client.entry(rig.client.metadata.attr(ino).unwrap()).attr;
-        replied.content_ver = file.view().working.version() + 1;
-        replied.ctime.seconds += 1;
-        replied.mtime.seconds += 2;
-        let shown = |written_at| {
-            let (mut state, mut attr) = (file.lock(), replied.clone());
-            state.written_at = Some(written_at);
-            state.overlay(&mut attr, 0);
-            (attr.mtime, attr.ctime)
-        };
-        assert_eq!(shown(replied.mtime), (replied.mtime, replied.ctime));
-        let mut later = replied.mtime;
-        later.seconds += 1;
-        assert_eq!(shown(later), (later, later));
-        let set = SetAttr { mtime: Some(SetTime::To(replied.mtime)), ..SetAttr::default() };
-        file.lock().stage(&set, later);
-        assert_eq!(shown(later), (replied.mtime, replied.ctime));
-        file.lock().stage(&SetAttr { mode: Some(0o111), ..set }, later);
-        assert_eq!(shown(replied.mtime), (replied.mtime, later));
-    });
+fn regression_times_are_final_at_every_step_after_the_reply_to_a_commit() {
+    for is_write in [true, false] {
+        run(async {
+            let clock = stopped_clock();
+            let rig = sending_at(Arc::clone(&clock)).await;
+            let (ino, fh) = redirect(&rig, "a").await;
+            rig.until("the create has arrived", |rig| commits(rig) == 3).await;
+            let outdated = rig.fake.lock().attr(ino.0);
+            let change = async || {
+                clock.advance(Duration::from_millis(1));
+                let now = rig.client.session.server_time();
+                let touch = SetAttr { mtime: Some(SetTime::To(now)), ..SetAttr::default() };
+                match is_write {
+                    true => drop(rig.content.write(fh, 0, b"content", false).await.unwrap()),
+                    false => assert!(rig.content.stage_attrs(ino, &touch)),
+                }
+                now
+            };
+            let shown = |attr: &Attr| {
+                let mut attr = attr.clone();
+                rig.content.overlay(&mut attr);
+                (attr.mtime, attr.ctime)
+            };
+            let changed_at = change().await;
+            close(&rig, fh).await.unwrap().unwrap();
+            // The file cannot adopt the commit while the gate is held.
+            let file = rig.content.services.files.find(ino).unwrap();
+            let gate = file.gate.read().await;
+            rig.fake.lock().slow_commits = false;
+            rig.client.send_pending_changes().await;
+            let replied = rig.client.metadata.attr(ino).unwrap();
+            let stored = Attr { ctime: outdated.ctime, ..replied.clone() };
+            let times = (changed_at, stored.ctime);
+            assert!(stored.ctime < changed_at && file.lock().has_work());
+            assert_eq!(shown(&stored), times, "after the reply");
+            let working = &file.view().working;
+            working.committed(&working.dirty_snapshot().unwrap(), stored.content_ver).unwrap();
+            assert_eq!(shown(&stored), times, "after the cache has adopted the version");
+            drop(gate);
+            rig.until("it is saved", |_| !file.lock().has_work()).await;
+            assert_eq!(shown(&stored), times, "after the commit");
+            assert_eq!(shown(&outdated), shown(&replied), "for a stat that overlaps the commit");
+            let changed_at = change().await;
+            assert_eq!(shown(&stored), (changed_at, changed_at), "after the next change");
+        });
+    }
 }
 
 #[test]
