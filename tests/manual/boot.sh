@@ -31,10 +31,12 @@ mount -t proc proc "$root/proc"
 mount -t sysfs sysfs "$root/sys"
 mount -t tmpfs -o mode=755 tmpfs "$root/dev"
 mount -t tmpfs -o mode=755 tmpfs "$root/run"
-for device in null zero random urandom fuse; do
+for device in null zero random urandom; do
     touch "$root/dev/$device"
     mount --bind "/dev/$device" "$root/dev/$device"
 done
+# With the mode that udev gives it, which the real machine may lack.
+mknod -m 666 "$root/dev/fuse" c 10 229
 ln -s /proc/self/fd "$root/dev/fd"
 mkdir "$root/run/manual"
 mount --bind "$shared" "$root/run/manual"
@@ -51,6 +53,7 @@ for path in /srv /mnt /tmp /var/cache /etc/dfs /clone/target; do
     mkdir -p "$path" "/run/host$dir/disk$path"
     mount --bind "/run/host$dir/disk$path" "$path"
 done
+chmod 1777 /tmp
 umount --lazy /run/host
 
 # An existing installation must not stand in for the one under test.

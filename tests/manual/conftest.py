@@ -17,6 +17,7 @@ ARTIFACTS = ["dfs", "dfs-fuse", "dfs-server", "libdfs_pfs.so", "libdfs_pfs.a", "
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory that every machine sees as /run/manual."""
     directory = tmp_path_factory.mktemp("shared")
+    directory.chmod(0o755)
     for name in "artifacts", "bin", "log":
         (directory / name).mkdir()
     for name in ARTIFACTS:

@@ -4,6 +4,7 @@ A machine has its own mount, network, UTS, IPC and PID namespaces. It sees the p
 machine through an overlay (boot.sh). All its processes and mounts end with its first process.
 """
 
+import copy
 import os
 import shlex
 import shutil
@@ -13,13 +14,13 @@ from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 
-from pages import ROOT, Block
+from pages import INSTALL, ROOT, Block, Page
 
 HERE = Path(__file__).resolve().parent
 # The location of `Network.shared` on every machine.
 SHARED = Path("/run/manual")
 ROUTER = "192.0.2.254"
-NAMES = ["server", "laptop", "spare", "store1", "store2"]
+NAMES = ["server", "laptop", "desktop", "spare", "store1", "store2"]
 ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(NAMES, 1)}
 STEP_SECONDS = 180
 POLL_SECONDS = 0.02
@@ -92,6 +93,21 @@ class Machine:
         # The status file of each running server, and the process ID of its shell.
         self.servers: dict[Path, str] = {}
 
+    def user(self, name: str, number: int) -> "Machine":
+        """Create an account with this user and group ID, and return its shell, with umask 022."""
+        self.type(f"groupadd --non-unique --gid {number} {name}")
+        self.type(f"useradd --non-unique --uid {number} --gid {number} -m -b /srv {name}")
+        user = copy.copy(self)
+        user.name, user.shells, user.servers = f"{name}@{self.name}", [self.namespaces.shell()], {}
+        # The machine ends all its shells, and types into the last.
+        self.shells.insert(0, user.shells[0])
+        become = f"setpriv --reuid {number} --regid {number} --clear-groups"
+        login = f"env -i -C /srv/{name} HOME=/srv/{name} PATH=/usr/local/bin:/usr/bin:/bin"
+        # Bash reads a pipe byte by byte, so the new shell gets the following commands.
+        assert user.shells[0].stdin
+        user.shells[0].stdin.write(f"umask 022; exec {become} {login} bash -o pipefail\n".encode())
+        return user
+
     def attempt(self, command: str) -> tuple[int, str]:
         """Run one command line, and return its exit status and output.
 
@@ -100,8 +116,9 @@ class Machine:
         """
         name = f"log/{next(_numbers)}"
         output, status = self.shared / f"{name}.out", self.shared / f"{name}.status"
-        output.touch()
-        status.touch()
+        for file in output, status, status.with_suffix(".shell"):
+            file.touch()
+            file.chmod(0o666)
         shell, started = self.shells[-1], time.monotonic()
         assert shell.stdin
         line = f"eval {shlex.quote(command)} </dev/null &>{SHARED}/{name}.out"
@@ -128,6 +145,12 @@ class Machine:
         status, output = self.attempt(command)
         assert status == 0, f"{self.name}# {command}\n{output}exit status {status}"
         return output
+
+    def refused(self, command: str, reason: str) -> None:
+        """Run one command line that must fail for this reason."""
+        status, output = self.attempt(command)
+        assert status != 0, f"{self.name}# {command}\n{output}has succeeded"
+        assert reason in output, f"{self.name}# {command}\n{output}lacks '{reason}'"
 
     def run(self, block: Block, placeholders: dict[str, str] | None = None) -> list[str]:
         """Run a shell block with its placeholders filled in, and return each line's output."""
@@ -196,6 +219,12 @@ class Network:
             ip address add {address} peer {ROUTER} dev eth0
             ip link set eth0 up
             ip route add default via {ROUTER}""")
+        return machine
+
+    def installed(self, name: str) -> Machine:
+        """Start a new machine and install dfs from source."""
+        machine = self.boot(name)
+        machine.run(Page(INSTALL).section("From source")[0])
         return machine
 
     def switch_off(self) -> None:

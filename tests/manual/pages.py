@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+INSTALL = "docs/guide/install.md"
 
 # Excuses the block that follows it. It must give a reason.
 MARKER = re.compile(r"<!-- not run: \S.* -->")

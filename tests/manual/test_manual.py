@@ -10,18 +10,10 @@ import subprocess
 from pathlib import Path
 
 from machines import SHARED, STEP_SECONDS, Machine, Network
-from pages import ROOT, Block, Page
+from pages import INSTALL, ROOT, Block, Page
 
-INSTALL = "docs/guide/install.md"
 # Larger than the files whose data is stored with the metadata.
 LARGE_FILE = "seq 200000"
-
-
-def installed(network: Network, name: str) -> Machine:
-    """Boot a machine and install dfs from source."""
-    machine = network.boot(name)
-    machine.run(Page(INSTALL).section("From source")[0])
-    return machine
 
 
 def serve_other_machines(guide: Page, server: Machine, client: Machine) -> None:
@@ -42,7 +34,7 @@ def test_readme(network: Network) -> None:
     server.type("! findmnt /mnt/dfs")
     server.stop_servers()
 
-    laptop = installed(network, "laptop")
+    laptop = network.installed("laptop")
     serve_other_machines(Page(INSTALL), server, laptop)
     laptop.type(f"umount /mnt/dfs && cat {laptop.file(fstab.text)} >>/etc/fstab && mount -a")
     assert laptop.type("cat /mnt/dfs/hello.txt") == "hello\n"
@@ -80,7 +72,7 @@ def compile_rust(block: Block, program: Path) -> None:
 
 def test_library_guide(network: Network) -> None:
     page = Page("docs/guide/libraries.md")
-    installed(network, "server").type("dfs-server --data /srv/dfs --listen 0.0.0.0:7440")
+    network.installed("server").type("dfs-server --data /srv/dfs --listen 0.0.0.0:7440")
     laptop = network.boot("laptop")
 
     [rust] = page.section("Rust")
@@ -131,7 +123,7 @@ def assert_restored(client: Machine, server: str) -> None:
 def restore_with_authentication(page: Page, network: Network) -> None:
     """Back up a server with authentication, and try each way to start the restored directory."""
     [restore], [choices] = page.section("Restore"), page.section("With authentication")
-    server, laptop = installed(network, "server"), installed(network, "laptop")
+    server, laptop = network.installed("server"), network.installed("laptop")
     serve_other_machines(Page(INSTALL), server, laptop)
     laptop.type("umount /mnt/dfs")
     back_up_new_files(page, server, "secured-backup")
@@ -157,12 +149,12 @@ def restore_into_a_cluster(page: Page, network: Network, client: Machine) -> Non
     """Restore the first backup to a new server with two more file stores."""
     [cluster] = page.section("Into a cluster")
     *on_server, on_store = cluster.commands()
-    server = installed(network, "server")
+    server = network.installed("server")
     attach_backup_disk(server, "backup")
     for command in on_server:
         server.type(command)
     for name in "store1", "store2":
-        installed(network, name).type(on_store.replace("store1", name))
+        network.installed(name).type(on_store.replace("store1", name))
     client.eventually("dfs health --server server")
     assert_restored(client, "server")
     cluster.passed()
@@ -170,7 +162,7 @@ def restore_into_a_cluster(page: Page, network: Network, client: Machine) -> Non
 
 def test_backup_guide(network: Network) -> None:
     page = Page("docs/admin/backup.md")
-    server = installed(network, "server")
+    server = network.installed("server")
     server.type("dfs-server --data /srv/dfs")
     server.type("echo old >/tmp/old && dfs mkdir /docs && dfs put /tmp/old /docs/report.txt")
     back_up_new_files(page, server, "backup")
@@ -181,7 +173,7 @@ def test_backup_guide(network: Network) -> None:
     assert generation
 
     [restore] = page.section("Restore")
-    spare = installed(network, "spare")
+    spare = network.installed("spare")
     attach_backup_disk(spare, "backup")
     spare.run(restore)
     assert_restored(spare, "localhost")
@@ -197,7 +189,7 @@ def test_backup_guide(network: Network) -> None:
 
 def test_history_guide(network: Network) -> None:
     page = Page("docs/guide/history.md")
-    server = installed(network, "server")
+    server = network.installed("server")
     server.type("dfs-server --data /srv/dfs")
     server.type("mkdir -p /mnt/dfs && mount -t dfs localhost:/ /mnt/dfs")
     output = "".join(text for block in page.blocks for text in server.run(block))
@@ -210,7 +202,7 @@ def test_history_guide(network: Network) -> None:
 
 def test_quota_guide(network: Network) -> None:
     page = Page("docs/admin/quotas.md")
-    server = installed(network, "server")
+    server = network.installed("server")
     server.type("dfs-server --data /srv/dfs")
     [block] = page.blocks
     assert "user daemon" in "".join(server.run(block))
