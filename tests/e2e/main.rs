@@ -29,6 +29,7 @@ mod mount_queries;
 mod names;
 mod options;
 mod permissions;
+mod personal;
 mod prefetch;
 mod programs;
 mod quotas;

@@ -51,7 +51,11 @@ fn mode(path: &Path) -> u32 {
 
 /// Requests delegations with a burst of changes. Then asserts that `change` completes for each path
 /// while the server is stopped, so without a round trip.
-fn without_round_trip((server, writer): (&Server, &Mount), paths: &[PathBuf], change: fn(&Path)) {
+pub(crate) fn without_round_trip(
+    (server, writer): (&Server, &Mount),
+    paths: &[PathBuf],
+    change: fn(&Path),
+) {
     let _realtime = Realtime::start(&[server.process(), writer.daemon()]);
     let sync = |path: &Path| fs::File::open(path.parent().unwrap()).unwrap().sync_all().unwrap();
     for path in paths.iter().cycle().take(BURST.max(2 * paths.len())) {

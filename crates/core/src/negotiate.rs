@@ -16,8 +16,12 @@ pub const DELEGATION: &str = "delegation";
 /// invalidated, so its promises may be broken to delegate the directory to another client.
 pub const EVICTION: &str = "eviction";
 
+/// The client adopts the credentials in `Attached.acts_as`, so it can predict the server's
+/// permission checks although all its calls act as one user.
+pub const ACCOUNT: &str = "account";
+
 /// The features that this build supports.
-pub const FEATURES: &[&str] = &[TRIM, DELEGATION, EVICTION];
+pub const FEATURES: &[&str] = &[TRIM, DELEGATION, EVICTION, ACCOUNT];
 
 /// The features that both sides support.
 pub fn common(theirs: &[String]) -> Vec<&'static str> {

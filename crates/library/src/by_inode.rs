@@ -9,10 +9,10 @@ impl Client {
     /// it up. A server that lets the client act as any user checks this only on request. Errors:
     /// `AccessDenied`, `Stale`.
     pub async fn require_path(&self, ino: Ino) -> Result<()> {
-        if self.credentials.uid == 0 || self.vfs().last_path(ino).is_some() {
+        if self.credentials().uid == 0 || self.vfs().last_path(ino).is_some() {
             return Ok(());
         }
         let request = AccessReq { ino: ino.0, ..AccessReq::default() };
-        self.vfs().client().call(&self.credentials, request).await.map(drop)
+        self.vfs().client().call(&self.credentials(), request).await.map(drop)
     }
 }

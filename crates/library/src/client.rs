@@ -43,8 +43,8 @@ pub(crate) struct Client {
     /// `None` only during drop.
     vfs: Option<Arc<Vfs>>,
     runtime: Handle,
-    /// The credentials of this process, as the server maps them.
-    pub credentials: Credentials,
+    /// The credentials of this process when it connected.
+    caller: Credentials,
     /// The opened directory on the server, without leading or trailing slashes.
     pub dir: Vec<u8>,
     /// The files that threads are creating.
@@ -65,6 +65,12 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// The credentials of this process as the server maps them now, so that local permission checks
+    /// match the server's.
+    pub fn credentials(&self) -> Credentials {
+        self.vfs().as_the_server_sees(self.caller.clone())
+    }
+
     /// Connects: see `Session::open`.
     pub fn open(source: &str) -> Result<Client> {
         let parsed = source::parse(source)
@@ -73,8 +79,7 @@ impl Client {
         let notifier = Arc::new(ChangeNotifier::default());
         let (vfs, claim) = runtime.block_on(start(&parsed, &notifier, &runtime))?;
         Ok(Client {
-            // The local permission checks must match those of the server.
-            credentials: vfs.as_the_server_sees(caller()),
+            caller: caller(),
             vfs: Some(Arc::new(vfs)),
             runtime,
             dir: parsed.path(),
@@ -161,7 +166,9 @@ impl Client {
 
     /// The attributes at a path, following a final symbolic link.
     pub fn stat(&self, path: &Path) -> Result<Attr> {
-        self.run(async { follow(self.vfs(), &self.credentials, path, true).await?.into_attr(path) })
+        self.run(async {
+            follow(self.vfs(), &self.credentials(), path, true).await?.into_attr(path)
+        })
     }
 }
 

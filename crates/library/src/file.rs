@@ -100,8 +100,8 @@ impl File {
     /// Truncates the file to `size`, or extends it with zeros.
     pub fn set_len(&self, size: u64) -> Result<()> {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        let change =
-            self.client.vfs().setattr(&self.client.credentials, self.ino, Some(self.fh), set);
+        let who = self.client.credentials();
+        let change = self.client.vfs().setattr(&who, self.ino, Some(self.fh), set);
         self.client.run(async { change.await.map(drop) })
     }
 
@@ -117,14 +117,14 @@ impl File {
         self.client.run(async {
             let client = self.client.vfs().client();
             let request = GetAttrReq { ino: self.ino.0, ..Default::default() };
-            let reply = client.call(&self.client.credentials, request).await?;
+            let reply = client.call(&self.client.credentials(), request).await?;
             Ok(client.entry(need_attr(reply.attr)?).attr)
         })
     }
 
     /// Whether the file still has a name, under whichever path.
     pub fn is_linked(&self) -> Result<bool> {
-        self.client.run(self.client.vfs().is_linked(&self.client.credentials, self.ino))
+        self.client.run(self.client.vfs().is_linked(&self.client.credentials(), self.ino))
     }
 
     /// Commits all writes, and returns when the server has them.

@@ -37,7 +37,7 @@ impl Session {
                 let found = match entry {
                     Some(entry) => Found::Entry(entry),
                     // The listing was cached without them. A few lookups prefetch the rest.
-                    None => self.0.vfs().lookup(&self.0.credentials, dir, &name).await?,
+                    None => self.0.vfs().lookup(&self.0.credentials(), dir, &name).await?,
                 };
                 if let Found::Entry(entry) = found {
                     entries.push((OsString::from_vec(name), entry.attr));
@@ -48,7 +48,7 @@ impl Session {
     }
 
     async fn read_dir(&self, path: &Path, want_attrs: bool) -> Result<(Ino, Vec<Listed>)> {
-        let (vfs, who) = (self.0.vfs(), &self.0.credentials);
+        let (vfs, who) = (self.0.vfs(), &self.0.credentials());
         let dir = follow(vfs, who, path, true).await?.into_attr(path)?;
         if dir.kind != Kind::Directory {
             return Err(not_directory(path));
@@ -147,7 +147,7 @@ impl Session {
     /// Changes metadata, and returns when the server has the change.
     fn change(&self, change: impl AsyncFnOnce(&Vfs, &Credentials) -> Result<()>) -> Result<()> {
         self.0.run(async {
-            change(self.0.vfs(), &self.0.credentials).await?;
+            change(self.0.vfs(), &self.0.credentials()).await?;
             self.0.vfs().fsyncdir().await
         })
     }

@@ -38,7 +38,7 @@ impl Session {
     /// Opens an existing file. [`Access::ReadWrite`] waits until no other client is writing it.
     pub fn open_file(&self, path: impl AsRef<Path>, access: Access) -> Result<File> {
         let path = path.as_ref();
-        let resolved = self.0.run(follow(self.0.vfs(), &self.0.credentials, path, true))?;
+        let resolved = self.0.run(follow(self.0.vfs(), &self.0.credentials(), path, true))?;
         self.open_resolved(resolved, path, access.flags())
     }
 
@@ -82,7 +82,7 @@ impl Session {
     fn open_once(&self, path: &Path, options: OpenOptions) -> Result<File> {
         let OpenOptions { read, write, append, truncate, create, create_new } = options;
         let flags = OpenFlags { read, write, append, truncate, ..OpenFlags::default() };
-        let (vfs, who) = (self.0.vfs(), &self.0.credentials);
+        let (vfs, who) = (self.0.vfs(), &self.0.credentials());
         let creates = create || create_new;
         if creates && has_trailing_slash(path) {
             // As on Linux, only an error in the parent takes precedence.
@@ -125,7 +125,7 @@ impl Session {
         let read = if flags.read { access::READ } else { 0 };
         let write = if flags.write { access::WRITE } else { 0 };
         let opened = self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.credentials);
+            let (vfs, who) = (self.0.vfs(), &self.0.credentials());
             vfs.access(who, ino, read | write).await?;
             vfs.open(who, ino, flags).await
         })?;

@@ -70,7 +70,7 @@ impl Session {
     pub fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
         let attr = self.stat(path)?;
         if let Some(known) = self.0.memory.get(attr.ino, stamp(&attr)) {
-            self.0.run(self.0.vfs().access(&self.0.credentials, attr.ino, access::READ))?;
+            self.0.run(self.0.vfs().access(&self.0.credentials(), attr.ino, access::READ))?;
             return Ok(known.to_vec());
         }
         let file = self.open_id(attr.ino.0, Access::Read)?;
@@ -106,7 +106,7 @@ impl Session {
             return Ok(file);
         }
         let told = self.0.run(async {
-            let (vfs, who, value) = (self.0.vfs(), &self.0.credentials, width.to_string());
+            let (vfs, who, value) = (self.0.vfs(), &self.0.credentials(), width.to_string());
             vfs.setxattr(who, file.ino, WIDTH, value.as_bytes(), XattrMode::Any).await
         });
         if let Err(error) = told {
@@ -141,14 +141,14 @@ impl Session {
     /// As [`stat`](Session::stat), but returns a symbolic link itself, with its `link_target`.
     pub fn lstat(&self, path: impl AsRef<Path>) -> Result<Attr> {
         let path = path.as_ref();
-        self.0.run(follow(self.0.vfs(), &self.0.credentials, path, false))?.into_attr(path)
+        self.0.run(follow(self.0.vfs(), &self.0.credentials(), path, false))?.into_attr(path)
     }
 
     /// Like [`stat`](Session::stat), but always queries the server. Fails if it is unreachable.
     pub fn stat_uncached(&self, path: impl AsRef<Path>) -> Result<Attr> {
         let path = path.as_ref();
         self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.credentials);
+            let (vfs, who) = (self.0.vfs(), &self.0.credentials());
             let ino = follow(vfs, who, path, true).await?.into_attr(path)?.ino;
             let request = GetAttrReq { ino: ino.0, ..Default::default() };
             dfs_proto::convert::need_attr(vfs.client().call(who, request).await?.attr)

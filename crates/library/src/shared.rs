@@ -26,7 +26,7 @@ impl Session {
         let flags =
             OpenFlags { read: true, write, strict: true, sync: true, ..OpenFlags::default() };
         let opened = self.0.run(async {
-            let (vfs, who) = (self.0.vfs(), &self.0.credentials);
+            let (vfs, who) = (self.0.vfs(), &self.0.credentials());
             self.0.require_path(ino).await?;
             vfs.access(who, ino, access::READ | if write { access::WRITE } else { 0 }).await?;
             vfs.open_strict_with(who, ino, flags, StrictOptions { write_back, no_holes }).await

@@ -114,7 +114,7 @@ impl Transaction {
     /// unknown. After any other error nothing has changed.
     pub fn commit(self) -> Result<()> {
         let client = &self.session.0;
-        let who = client.credentials.clone();
+        let who = client.credentials();
         let groups = who.groups.to_vec();
         let user = User { uid: who.uid, gid: who.gid, groups, client: description() };
         let server = client.vfs().client().rpc.server();
@@ -136,7 +136,7 @@ impl Transaction {
             let last_link = last_link || !missing.is_empty();
             let path = Path::new(OsStr::from_bytes(known));
             match (
-                client.run(follow(client.vfs(), &client.credentials, path, last_link)),
+                client.run(follow(client.vfs(), &client.credentials(), path, last_link)),
                 split(known),
             ) {
                 (Err(error), (above, name))

@@ -1,12 +1,13 @@
 //! Converts attributes, file types, times, flags and errors between `dfs-core` and `fuser`.
 
-use dfs_core::access::OwnerMap;
+use dfs_core::access::{Acl, OwnerMap, is_acl};
 use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode, SetAttr, SetTime};
 use dfs_core::reused::Reused;
 use dfs_core::time::Timestamp;
 use dfs_core::{FsError, Ino};
 use fuser::{Errno, FileAttr, FileType, Generation as Reuse, INodeNo, TimeOrNow};
 use parking_lot::RwLock;
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -27,14 +28,45 @@ pub fn new_mode(mode: u32, umask: u32) -> NewMode {
 #[derive(Clone, Debug)]
 pub struct IdMap {
     root: Ino,
-    owners: Option<Arc<OwnerMap>>,
+    owners: Owners,
     reused: Arc<RwLock<Reused>>,
+}
+
+/// Returns the current map of users and groups, which follows the groups of the account.
+#[derive(Clone)]
+struct Owners(Arc<dyn Fn() -> Option<OwnerMap> + Send + Sync>);
+
+impl fmt::Debug for Owners {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0().fmt(f)
+    }
 }
 
 impl IdMap {
     /// For a mount whose root directory is `root`.
     pub fn new(root: Ino, owners: Option<OwnerMap>) -> IdMap {
-        IdMap { root, owners: owners.map(Arc::new), reused: Arc::default() }
+        IdMap { root, owners: Owners(Arc::new(move || owners.clone())), reused: Arc::default() }
+    }
+
+    /// Takes the map of users and groups from `current` at each use.
+    pub(crate) fn with_owners(
+        self,
+        current: impl Fn() -> Option<OwnerMap> + Send + Sync + 'static,
+    ) -> IdMap {
+        IdMap { owners: Owners(Arc::new(current)), ..self }
+    }
+
+    /// The current map of users and groups, if they differ.
+    pub(crate) fn owners(&self) -> Option<OwnerMap> {
+        self.owners.0()
+    }
+
+    /// Maps the IDs in the value of an extended attribute, in either direction. The server reports
+    /// a malformed ACL.
+    pub(crate) fn map_xattr(&self, name: &[u8], value: Vec<u8>) -> Vec<u8> {
+        let owners = is_acl(name).then(|| self.owners()).flatten();
+        let mapped = owners.and_then(|owners| Some(owners.map_acl(&Acl::decode(&value).ok()?)));
+        mapped.map_or(value, |acl| acl.encode())
     }
 
     /// Also gives new numbers to the files that have those of lost ones.
@@ -59,7 +91,7 @@ impl IdMap {
 
     /// Converts attributes for the kernel.
     pub fn file_attr(&self, attr: &Attr) -> FileAttr {
-        let (uid, gid) = match &self.owners {
+        let (uid, gid) = match self.owners() {
             Some(owners) => owners.to_local(attr.uid, attr.gid),
             None => (attr.uid, attr.gid),
         };
@@ -84,7 +116,7 @@ impl IdMap {
 
     /// Maps a new owner and group to the server's IDs.
     pub fn set_owner(&self, set: &mut SetAttr) {
-        if let Some(owners) = &self.owners {
+        if let Some(owners) = self.owners() {
             set.uid = set.uid.map(|uid| owners.user_to_server(uid));
             set.gid = set.gid.map(|gid| owners.group_to_server(gid));
         }

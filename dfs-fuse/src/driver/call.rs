@@ -85,11 +85,13 @@ impl<'a> Call<'a> {
         if self.ino == self.driver.vfs.root() { self.admitted(Admission::ByWork) } else { self }
     }
 
-    /// Refuses a request of a replay thread that could change something. Returns any other reply.
+    /// Refuses a request of a replay thread that could change something, or of a user whom the mount
+    /// does not serve. Returns any other reply.
     fn screen<R: Fail>(&self, reply: R) -> Option<R> {
         match self.tracked {
             // Another error would detach the name of a lookup.
             Some(it) if it.is_stale_replay && self.op != "write" => reply.fail(Errno::EINTR),
+            _ if self.is_refused() => reply.fail(Errno::EACCES),
             _ if self.replay().is_none() || REPLAY_ALLOWED.contains(&self.op) => {
                 return Some(reply);
             }

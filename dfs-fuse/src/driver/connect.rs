@@ -1,5 +1,6 @@
 //! Negotiates capabilities with the kernel at mount time (PROTOCOL 5.1).
 
+use dfs_client::vfs::Vfs;
 use fuser::{InitFlags, KernelConfig};
 
 /// Maximum size of a read or write request; the largest that Linux allows.
@@ -35,8 +36,13 @@ const WANTED: &[(InitFlags, &str)] = &[
 ];
 
 /// Requests all wanted capabilities, and logs each missing one with its effect.
-pub fn configure(config: &mut KernelConfig) {
-    for (flag, without) in WANTED {
+pub fn configure(config: &mut KernelConfig, vfs: &Vfs) {
+    if !config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY) {
+        vfs.kernel_cannot_expire_names();
+    }
+    // That capability implies `default_permissions`.
+    let is_wanted = |flag| flag != InitFlags::FUSE_POSIX_ACL || !vfs.checks_permissions();
+    for (flag, without) in WANTED.iter().filter(|(flag, _)| is_wanted(*flag)) {
         if config.add_capabilities(*flag).is_err() {
             tracing::warn!(?flag, "this kernel lacks a FUSE feature: {without}");
         }

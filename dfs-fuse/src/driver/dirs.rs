@@ -6,8 +6,10 @@ use crate::attr::{NO_REUSE, file_type};
 use crate::process::task_status;
 use dfs_client::vfs::{Entry, Found, Listed, Positions, Vfs};
 use dfs_core::access::Credentials;
+use dfs_core::attr::Attr;
 use dfs_core::dir_mode::DirOpen;
-use dfs_core::{Code, Ino, Result};
+use dfs_core::time::Timestamp;
+use dfs_core::{Code, Ino, Result, new_inode};
 use fuser::{FileHandle, FopenFlags, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyOpen};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -103,7 +105,7 @@ async fn full_page(
                 Ok(Found::Absent { .. }) => None,
                 Err(error) if error.code == Code::NotFound => None,
                 // With read but no search permission, show names and types but cache nothing.
-                Err(error) if error.code == Code::AccessDenied => unnamed(vfs, item.ino).await?,
+                Err(error) if error.code == Code::AccessDenied => unnamed(vfs, item).await?,
                 Err(error) => return Err(error),
             };
         }
@@ -119,10 +121,15 @@ async fn full_page(
 }
 
 /// The attributes of an inode that the caller may not look up by name; `None` if it is gone.
-async fn unnamed(vfs: &Vfs, ino: Ino) -> Result<Option<Entry>> {
-    match vfs.getattr(ino, None).await {
+async fn unnamed(vfs: &Vfs, item: &Listed) -> Result<Option<Entry>> {
+    match vfs.getattr(item.ino, None).await {
         Ok(entry) => Ok(Some(Entry { ttl: Duration::ZERO, ..entry })),
         Err(error) if matches!(error.code, Code::NotFound | Code::Stale) => Ok(None),
+        // The kernel lists an entry with an impossible size, but ignores its attributes.
+        Err(error) if error.code == Code::AccessDenied => {
+            let attr = new_inode::blank(item.ino, item.kind, Timestamp::default());
+            Ok(Some(Entry { attr: Attr { size: u64::MAX, ..attr }, ttl: Duration::ZERO }))
+        }
         Err(error) => Err(error),
     }
 }

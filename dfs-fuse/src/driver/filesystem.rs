@@ -15,7 +15,7 @@ impl Filesystem for Driver {
     }
 
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        connect::configure(config);
+        connect::configure(config, &self.vfs);
         self.resends.iter_mut().for_each(|resends| resends.connected(config));
         if !self.backings.offer(config) {
             self.vfs.stop_passthrough();

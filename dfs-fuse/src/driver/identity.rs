@@ -1,13 +1,44 @@
 //! The caller's identity on the server. It is known immediately, except on a `multiuser` mount,
-//! where the user's Kerberos ticket may have to be presented first.
+//! where the user's Kerberos ticket may have to be presented first. A mount with `uid=` refuses all
+//! other local users except root.
 
 use super::call::Call;
+use crate::attr::IdMap;
 use crate::process::task_status;
 use crate::requests::callers;
 use dfs_client::vfs::{Requester, Vfs};
-use dfs_core::access::{Credentials, Privilege};
+use dfs_core::access::{Credentials, OwnerMap, Privilege};
 use dfs_core::{Ino, Result};
 use std::sync::Arc;
+
+/// The requests that any local user may make: those for a descriptor that it was given, and those
+/// that the kernel could answer from its cache.
+const FOR_ALL_USERS: [&str; 17] = [
+    "getattr",
+    "readlink",
+    "statfs",
+    "read",
+    "write",
+    "flush",
+    "release",
+    "fsync",
+    "readdir",
+    "readdirplus",
+    "releasedir",
+    "fsyncdir",
+    "getlk",
+    "setlk",
+    "fallocate",
+    "lseek",
+    "copy_file_range",
+];
+
+/// Maps between the IDs of the local `person` and the user that the mount acts as, if there is one.
+pub(super) fn map_owners(numbers: IdMap, vfs: &Vfs, person: Credentials) -> IdMap {
+    let session = Arc::downgrade(&vfs.client().session);
+    let map = if vfs.checks_permissions() { OwnerMap::reversible } else { OwnerMap::new };
+    numbers.with_owners(move || session.upgrade()?.acts_as().map(|user| map(person.clone(), user)))
+}
 
 /// The caller of a request, possibly not yet authenticated.
 pub enum CallerIdentity {
@@ -69,8 +100,22 @@ impl Call<'_> {
     }
 
     /// Whether the caller is root or the user who has mounted. Both can read the cache directory.
+    /// On a personal mount, no other user gets past the root.
     pub(super) fn is_mounter(&self) -> bool {
         [0, nix::unistd::geteuid().as_raw()].contains(&self.ids().0)
+            || self.driver.vfs.checks_permissions()
+    }
+
+    /// Whether the mount is reserved for another local user.
+    pub(super) fn is_other_user(&self) -> bool {
+        self.driver.vfs.only_user().is_some_and(|person| ![0, person].contains(&self.ids().0))
+    }
+
+    /// Whether the request is refused for that reason. `ls -l` reads the ACL of a mount point.
+    pub(super) fn is_refused(&self) -> bool {
+        let lists_mount_point =
+            || self.ino == self.driver.vfs.root() && ["getxattr", "listxattr"].contains(&self.op);
+        self.is_other_user() && !FOR_ALL_USERS.contains(&self.op) && !lists_mount_point()
     }
 
     /// Whether each user is authenticated by an individual ticket.
@@ -82,7 +127,8 @@ impl Call<'_> {
         let (vfs, request) = (&self.driver.vfs, self.request);
         let (tid, (uid, gid)) = (request.pid(), self.ids());
         if !self.is_multiuser() {
-            return CallerIdentity::Known(vfs.as_the_server_sees(here(tid, uid, gid)));
+            let local = || vfs.as_the_server_sees(here(tid, uid, gid));
+            return CallerIdentity::Known(vfs.client().session.acts_as().unwrap_or_else(local));
         }
         let ticket_cache = |of: &Requester| task_status::variable(of.tid, of.uid, "KRB5CCNAME");
         let requester = Requester { tid, uid, gid, ticket_cache };

@@ -5,7 +5,7 @@ use super::replayed;
 use super::resent::Admission;
 use crate::process::task_status;
 use dfs_client::vfs::Entry;
-use dfs_core::access::{self, Privilege};
+use dfs_core::access::{self, OwnerMap, Privilege};
 use dfs_core::attr::SetAttr;
 use dfs_core::limits::NAME_MAX;
 use fuser::{
@@ -73,11 +73,20 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
         true => call.exact_creds(&[Privilege::SetId, Privilege::Owner]),
         false => call.exact_creds(&[Privilege::SetId]),
     };
+    let merged =
+        set.gid.and_then(|gid| Some((gid, numbers.owners().filter(OwnerMap::merges_groups)?)));
     numbers.set_owner(&mut set);
     let work = async move {
         let creds = creds.for_inodes(&[ino]).await?;
+        if let Some((gid, owners)) = merged {
+            set.gid = Some(owners.group_after_chown(gid, vfs.client().attr(ino).await?.gid));
+        }
         set.drop_suid = drops_suid(&set, creds.may(Privilege::SetId));
-        vfs.setattr(&creds, ino, fh, set).await
+        let entry = vfs.setattr(&creds, ino, fh, set).await?;
+        if set.mode.is_some() {
+            vfs.permissions_changed(ino).await;
+        }
+        Ok(entry)
     };
     call.serve(reply, work, move |reply, entry| {
         reply.attr(&entry.ttl, &numbers.file_attr(&entry.attr));
@@ -97,7 +106,7 @@ pub fn readlink(call: Call<'_>, reply: ReplyData) {
     call.serve(reply, work, |reply, target| reply.data(&target));
 }
 
-/// Only called without `default_permissions`, which is always set.
+/// access(2) and chdir(2). The kernel sends this only on a personal mount.
 pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
     let (vfs, creds, ino) = (call.vfs(), call.creds(), call.ino);
     let bits = [
@@ -106,8 +115,14 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
         (AccessFlags::X_OK, access::EXEC),
     ];
     let want = bits.iter().filter(|(flag, _)| mask.contains(*flag)).map(|(_, bit)| bit).sum();
-    let work = async move { vfs.access(&creds.for_inodes(&[ino]).await?, ino, want).await };
-    call.serve(reply, work, |reply, ()| reply.ok());
+    let work = async move {
+        let creds = creds.for_mount_point(ino).await?;
+        match ino == vfs.root() {
+            true => vfs.access_outside(&creds, want).await,
+            false => vfs.access(&creds, ino, want).await,
+        }
+    };
+    call.for_mount_point().serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {

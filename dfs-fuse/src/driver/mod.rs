@@ -35,7 +35,7 @@ use crate::requests::waitlist::{CHECK_AFTER, WaitList, WaitingRequest};
 use call::Call;
 use dfs_client::vfs::{Entry, Takeover, Vfs};
 use dfs_core::Ino;
-use dfs_core::access::OwnerMap;
+use dfs_core::access::Credentials;
 use dfs_core::attr::Kind;
 use dfs_core::event::Link;
 use fuser::{FileAttr, INodeNo, Request};
@@ -134,15 +134,14 @@ impl Driver {
         cache: Option<&Path>,
         ended: impl Fn() + Send + Sync + 'static,
     ) -> std::io::Result<Driver> {
-        let owners =
-            vfs.client().session.acts_as().map(|there| OwnerMap::new(callers::own(), there));
         let waits = Arc::new(WaitList::start()?);
         let (root, list) = (vfs.root(), Arc::downgrade(&waits));
         let in_use = move || {
             let waiting = list.upgrade().map(|list| list.snapshot()).unwrap_or_default();
             waiting.iter().map(|request| request.ino).chain([root]).collect()
         };
-        let numbers = IdMap::new(root, owners).with_reused(vfs.reused_numbers(in_use));
+        let numbers = IdMap::new(root, None).with_reused(vfs.reused_numbers(in_use));
+        let numbers = identity::map_owners(numbers, &vfs, callers::own());
         if !vfs.is_serving() {
             // A signal must not fail the calls that wait for a normal takeover.
             waits.ignore_signals_for(Takeover::CONNECT_WAIT);
@@ -177,6 +176,14 @@ impl Driver {
         let for_successor = || Arc::new(KnownNames::new(self.vfs.root(), table.clone(), false));
         let known = events.as_ref().map(|events| events.known.clone());
         Driver { known: known.or_else(|| table.is_enabled().then(for_successor)), events, ..self }
+    }
+
+    /// Shows the account's files as those of `person`, if given, instead of the mounting user.
+    pub(crate) fn for_person(mut self, person: Option<Credentials>) -> Driver {
+        if let Some(person) = person {
+            self.numbers = identity::map_owners(self.numbers, &self.vfs, person);
+        }
+        self
     }
 
     /// The directories that the kernel has, if they are tracked.

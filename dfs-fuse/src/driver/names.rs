@@ -29,6 +29,10 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
     if let Some(answer) = replayed::answer(&call, name.as_bytes()) {
         return replayed::lookup(call, name.as_bytes(), answer, reply);
     }
+    if call.is_refused() {
+        reply.fail(Errno::EACCES);
+        return call.vfs().reattach(name.as_bytes());
+    }
     let (vfs, creds, dir) = (call.vfs(), call.creds(), call.ino);
     let entry_builder = call.driver.entry_builder().at(dir, name.as_bytes());
     let send_reply = move |reply: ReplyEntry, found| match found {
@@ -157,6 +161,10 @@ pub fn rename(
             created.check(tid, &creds, to_dir, &to_name).await?;
             moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
             vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
+        }
+        vfs.renamed_to(to_dir, &to_name);
+        if flags.exchange {
+            vfs.renamed_to(dir, &name);
         }
         if let Some(known) = known
             && let Some((from, to)) =

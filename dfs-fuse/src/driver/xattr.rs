@@ -13,18 +13,24 @@ pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let Some(reply) = call.serve_now(reply, || vfs.getxattr_now(ino, &name), send_reply) else {
         return;
     };
+    let needs_read = name.starts_with(b"user.");
+    if needs_read && call.is_other_user() {
+        return reply.error(Errno::EACCES);
+    }
     // The kernel's check knows nothing about tickets, and may have used outdated attributes.
-    let is_unchecked = call.is_multiuser() || ino == vfs.root() && !call.is_mounter();
-    let reader = (is_unchecked && name.starts_with(b"user.")).then(|| call.creds());
+    let is_unchecked =
+        vfs.checks_permissions() || call.is_multiuser() || ino == vfs.root() && !call.is_mounter();
+    let (reader, numbers) = ((is_unchecked && needs_read).then(|| call.creds()), call.numbers());
     let call = if reader.is_none() { call.for_mount_point() } else { call };
     let work = async move {
         if let Some(creds) = reader {
             vfs.access(&creds.for_inodes(&[ino]).await?, ino, READ).await?;
         }
-        match ino == vfs.root() {
-            true => vfs.getxattr_outside(&name).await,
-            false => vfs.getxattr(ino, &name).await,
-        }
+        let value = match ino == vfs.root() {
+            true => vfs.getxattr_outside(&name).await?,
+            false => vfs.getxattr(ino, &name).await?,
+        };
+        Ok(numbers.map_xattr(&name, value))
     };
     call.serve(reply, work, send_reply);
 }
@@ -50,10 +56,16 @@ pub fn set(call: Call<'_>, name: &OsStr, value: &[u8], bits: i32, reply: ReplyEm
     // An ACL may change the mode and clear set-group-id.
     let decisive: &[Privilege] = if name == ACL_ACCESS { &[Privilege::SetId] } else { &[] };
     let creds = call.exact_creds(decisive);
-    let value = value.to_vec();
+    let value = call.numbers().map_xattr(&name, value.to_vec());
     let work = async move {
-        vfs.setxattr(&creds.for_inodes(&[ino]).await?, ino, &name, &value, flags::setxattr(bits)?)
-            .await
+        let creds = creds.for_inodes(&[ino]).await?;
+        vfs.setxattr(&creds, ino, &name, &value, flags::setxattr(bits)?).await?;
+        if name == ACL_ACCESS && vfs.checks_permissions() {
+            // Without `FUSE_POSIX_ACL`, the kernel does not expect a new mode.
+            vfs.client().kernel.forget_attr_now(ino);
+            vfs.permissions_changed(ino).await;
+        }
+        Ok(())
     };
     call.serve_once(reply, work);
 }

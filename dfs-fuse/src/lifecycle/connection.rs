@@ -12,7 +12,7 @@ use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::signals;
 use crate::metrics::Endpoint;
 use crate::mount::mounting::{self, OwnMount};
-use crate::mount::utab;
+use crate::mount::{personal, utab};
 use crate::notifier::Device;
 use crate::process::working_directories;
 use dfs_client::vfs::Vfs;
@@ -37,12 +37,15 @@ impl Connection {
     ) -> Result<Connection> {
         let (Plan { args, mountpoint, location }, options) = (plan, &plan.args.options);
         let events = options.events.then(|| subscribe(shutdown)).transpose()?;
+        let person = personal::person(args)?;
+        person.iter().for_each(|person| personal::restrict(args, &shutdown.vfs, person));
         let start = || {
             let passthrough = (options.passthrough && !options.restart).then_some(&*location.cache);
             let (vfs, runtime, served) =
                 (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
             apply_options(args, &vfs);
             let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?
+                .for_person(person)
                 .with_events(events.clone());
             let (numbers, recent_inodes) = driver.entry_builder().parts();
             let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());

@@ -1,4 +1,4 @@
-//! The daemon's control socket (`proto/src/mount.rs`), open to root and the user who mounted.
+//! The daemon's control socket (`proto/src/mount.rs`), open to root and the user of the mount.
 //!
 //! It has its own thread and runtime, so it responds even when the mount hangs. The socket exists
 //! as long as the mount does.
@@ -98,7 +98,8 @@ impl ControlServer {
                     continue;
                 }
             };
-            let authorized = authorize(Uid::from_raw(stream.peer_cred()?.uid()), geteuid());
+            let user = self.vfs.only_user().map_or_else(geteuid, Uid::from_raw);
+            let authorized = authorize(Uid::from_raw(stream.peer_cred()?.uid()), user);
             let permit = match &authorized {
                 Ok(()) => permits.clone().acquire_owned().await.map_err(io::Error::other)?,
                 Err(_) => match refusals.clone().try_acquire_owned() {

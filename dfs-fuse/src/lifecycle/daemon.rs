@@ -15,7 +15,7 @@ use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::{reach, signals, watchdog};
 use crate::logs;
 use crate::metrics::Endpoint;
-use crate::mount::mounting;
+use crate::mount::personal;
 use crate::notifier::Notifier;
 use dfs_client::config::{Address, Config};
 use dfs_client::handover::Table;
@@ -58,7 +58,8 @@ fn serve(plan: &Plan, mut lock: CacheLock, reporter: &mut Reporter) -> Result<()
     // The client must be dropped inside its runtime.
     let _inside = shutdown.runtime.enter();
     let mount = |driver| {
-        let session = Session::new(driver, &plan.mountpoint, &mounting::config(&plan.args))?;
+        let session =
+            Session::new(driver, &plan.mountpoint, &personal::config(&plan.args, &shutdown.vfs))?;
         if let Err(error) = watchdog::start(&plan.mountpoint) {
             tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
         }
@@ -117,7 +118,11 @@ pub(crate) fn connect(
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
     let vfs = start_client(&runtime, client_config(plan), notifier.clone(), table)?;
-    Ok(Arc::new(Shutdown::for_mount(vfs, notifier, runtime.clone(), lock, plan.mountpoint.clone())))
+    let chosen = personal::choose(args, &vfs);
+    let shutdown =
+        Shutdown::for_mount(vfs, notifier, runtime.clone(), lock, plan.mountpoint.clone());
+    chosen.inspect_err(|_| shutdown.finish())?;
+    Ok(Arc::new(shutdown))
 }
 
 pub(crate) fn start_log(args: &MountArgs, location: &CacheLocation) -> Result<()> {

@@ -4,7 +4,7 @@ use crate::cache::location::{self, CacheLocation};
 use crate::cache::registry::{CacheLock, TAKE_OVER};
 use crate::command::cli::MountArgs;
 use crate::exit::{Failure, Result};
-use crate::mount::mounting;
+use crate::mount::{mounting, personal};
 use std::path::PathBuf;
 
 /// What is mounted where, with which cache.
@@ -23,6 +23,7 @@ impl Plan {
                 "option 'events' needs a writable mount; a read-only bind mount of it gets them too",
             ));
         }
+        personal::person(&args)?;
         let mountpoint = mounting::prepare(&args.mountpoint)?;
         mounting::refuse_twice(&args.source, &mountpoint)?;
         if args.fake {

@@ -2,6 +2,7 @@
 
 pub mod helpers;
 pub mod mounting;
+pub(crate) mod personal;
 pub mod remount;
 pub mod unmount;
 pub mod utab;

@@ -4,10 +4,11 @@
 //! while a file is open for writing. Closing a file commits it, so nothing is unsaved then.
 //! Switching back works only if the daemon was started read-write.
 
+use super::personal;
 use crate::cache::registry;
 use crate::command::cli::MountArgs;
 use crate::exit::{Failure, Result};
-use crate::options::{KernelFlags, Options, metadata_cache_bytes};
+use crate::options::{KernelFlags, Options, last_value, metadata_cache_bytes, value};
 use crate::process::mountinfo;
 use dfs_proto::mount::{SOCKETS, from_bytes, listening, to_bytes};
 use dfs_proto::v1::mount_req::Ask;
@@ -55,7 +56,11 @@ pub fn run(args: &MountArgs) -> Result<()> {
         let failed = |e| Failure::mount(format!("cannot remount {place} with sync: {e}"));
         request_dirsync(&mounted.device).map_err(failed)?;
     }
-    apply(&mountpoint, flags(&args.options))
+    let mut flags = flags(&args.options);
+    if holder.options.as_deref().is_some_and(personal::is_for_a_user) {
+        flags |= MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
+    }
+    apply(&mountpoint, flags)
 }
 
 /// Tells the daemon of a mount to make changes of directories synchronous, because the kernel does
@@ -85,7 +90,12 @@ fn changed(made: &str, list: &str) -> Option<&'static str> {
     let mut wanted = now.clone();
     wanted.add(list, true).ok()?;
     let size = metadata_cache_bytes(list).filter(|size| Some(*size) != metadata_cache_bytes(made));
-    wanted.differs_from(&now).or(size.map(|_| "metadata_cache_size"))
+    let id = |key, parse: fn(&str) -> std::result::Result<u32, String>| {
+        let [old, new] = [made, list].map(|list| last_value(list, key).map(parse));
+        (new.is_some() && new != old).then_some(key)
+    };
+    let person = id("uid", value::user).or(id("gid", value::group));
+    wanted.differs_from(&now).or(size.map(|_| "metadata_cache_size")).or(person)
 }
 
 /// Makes a mount read-only, all else as by default.
@@ -138,6 +148,7 @@ mod tests {
             ("remount,metadata_cache_size=8m", Some("metadata_cache_size")),
             ("remount,passthrough=off", Some("passthrough")),
             ("remount,log=debug", Some("log")),
+            ("remount,uid=5", Some("uid")),
             ("remount,metrics_listen=localhost:9441", Some("metrics_listen")),
         ] {
             assert_eq!(changed(made, list), name, "{list}");

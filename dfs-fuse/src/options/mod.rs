@@ -2,7 +2,7 @@
 
 mod parse;
 pub(crate) mod table;
-mod value;
+pub(crate) mod value;
 
 use dfs_client::config::{RdwrLease, Reads, RetryPolicy};
 use dfs_core::limits::LEASE_WAIT_MAX;
@@ -148,11 +148,15 @@ impl Options {
     }
 }
 
-/// `metadata_cache_size=SIZE` of an accepted option list, in bytes. A field in [`Options`] would
-/// break the programs that build it as a literal.
+/// The value of `key` in an accepted option list. A new field in [`Options`] would break the
+/// programs that build it as a literal.
+pub(crate) fn last_value<'a>(list: &'a str, key: &str) -> Option<&'a str> {
+    list.rsplit(',').find_map(|word| word.trim().strip_prefix(key)?.strip_prefix('='))
+}
+
+/// `metadata_cache_size=SIZE` of an accepted option list, in bytes.
 pub(crate) fn metadata_cache_bytes(list: &str) -> Option<u64> {
-    let size = list.rsplit(',').find_map(|word| word.trim().strip_prefix("metadata_cache_size="));
-    dfs_core::size::parse(size?)
+    dfs_core::size::parse(last_value(list, "metadata_cache_size")?)
 }
 
 #[cfg(test)]

@@ -59,6 +59,10 @@ sections! { |o, text|
         /// Allow or deny access by other users.
         /// Default: allowed for root; users need `user_allow_other` in `/etc/fuse.conf`
         "allow_other" => o.allow_other = Some(true), "noallow_other" => o.allow_other = Some(false);
+        /// With an `--as` login, the local user for whom root makes a
+        /// [personal mount](../guide/mount.md#personal-mounts). Implies `nodev,nosuid`.
+        /// Default: the mounting user; that user's primary group
+        "uid=USER" => value::user(text)?, "gid=GROUP" => value::group(text)?;
         /// [Log in](../admin/security.md#logging-in) as `dfs login LINE` does, unless the machine
         /// already has a login.
         "invite=LINE" => o.invitation = Some(value::invitation(text)?);
@@ -132,7 +136,8 @@ sections! { |o, text|
         "suid" => o.flags.suid = Some(true), "nosuid" => o.flags.suid = Some(false),
         "exec" => o.flags.exec = Some(true), "noexec" => o.flags.exec = Some(false),
         "noatime" => o.flags.noatime = true;
-        /// The kernel checks permissions before it sends a request. Default: always on
+        /// The kernel checks permissions before it sends a request.
+        /// Default: always on, except on personal mounts
         "default_permissions" => {};
         /// Accepted and ignored, like `user`, `x-*` and the other options for mount(8) itself.
         "defaults" => {}, "noauto" => {}, "nofail" => {}, "_netdev" => {};

@@ -2,6 +2,7 @@
 
 use dfs_core::FsError;
 use dfs_tls::Invitation;
+use nix::unistd::{Group, User};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,6 +24,22 @@ pub fn time(text: &str) -> Result<Duration, String> {
         Some(time) if (1..=SECONDS_MAX).contains(&time.as_secs()) => Ok(time),
         _ => Err("is not a time from 1 s to 24 h: write seconds, or as in 5m".to_owned()),
     }
+}
+
+/// The number or name of a local user.
+pub fn user(text: &str) -> Result<u32, String> {
+    let named = || Some(User::from_name(text).ok()??.uid.as_raw());
+    id(text).or_else(named).ok_or_else(|| "is not a user of this machine".to_owned())
+}
+
+/// The number or name of a local group.
+pub fn group(text: &str) -> Result<u32, String> {
+    let named = || Some(Group::from_name(text).ok()??.gid.as_raw());
+    id(text).or_else(named).ok_or_else(|| "is not a group of this machine".to_owned())
+}
+
+fn id(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
 /// An invitation as `dfs invite` prints it.

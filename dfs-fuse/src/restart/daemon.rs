@@ -10,7 +10,8 @@ use crate::lifecycle::daemonize::Reporter;
 use crate::lifecycle::plan::Plan;
 use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::{daemon, watchdog};
-use crate::mount::mounting::{self, OwnMount};
+use crate::mount::mounting::OwnMount;
+use crate::mount::personal;
 use crate::notifier::Notifier;
 use dfs_client::handover::Table;
 use dfs_client::vfs::Takeover;
@@ -101,7 +102,8 @@ fn mount(
     link: &Link,
 ) -> Result<(Connection, OwnMount, io::PipeWriter)> {
     let _inside = shutdown.runtime.enter();
-    let open = |driver| Session::new(driver, &plan.mountpoint, &mounting::config(&plan.args));
+    let config = || personal::config(&plan.args, &shutdown.vfs);
+    let open = |driver| Session::new(driver, &plan.mountpoint, &config());
     let connection = Connection::open(plan, shutdown, open)?;
     let own = connection.announce(plan)?;
     let hand_over = || {
@@ -146,7 +148,7 @@ fn take_over(
         for (place, ino) in driver.known_directories() {
             takeover.add_directory(place, ino);
         }
-        kernel.session(driver, mounting::config(&plan.args))
+        kernel.session(driver, personal::config(&plan.args, &shutdown.vfs))
     })?;
     Ok((shutdown, connection, takeover))
 }

@@ -27,6 +27,10 @@ impl SubtreeResolver for NameServer {
     fn prepare_checks(&self) {
         self.access.index_names();
     }
+
+    fn withdraw_delegations(self: Arc<Self>, tag: [u8; 8]) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move { self.coherence.withdraw_delegations(&tag).await })
+    }
 }
 
 impl MemberRows for NameServer {

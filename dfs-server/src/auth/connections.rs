@@ -10,10 +10,19 @@ use dfs_core::{Code, FsError, Result};
 use dfs_tls::Pin;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 /// The pause after a merge of the member list that has failed.
-const MERGE_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
+const MERGE_RETRY: Duration = Duration::from_secs(1);
+/// How long connections keep a user's old groups while its mounts send acknowledged changes.
+const RECALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a new connection of that user waits for them; less than a client's connect timeout.
+const RECALL_WAIT: Duration = Duration::from_secs(2);
 
 /// State derived from the member list and the open connections.
 #[derive(Default)]
@@ -26,6 +35,8 @@ pub struct MemberCache {
     pub introduced: HostUsers,
     /// The members whose capabilities are revoked.
     pub revoked: RevocationList,
+    /// The runtime that serves the connections.
+    runtime: Option<Handle>,
 }
 
 impl Security {
@@ -90,7 +101,8 @@ impl Security {
                 // The temporary files of a failed merge would end the wait at once.
                 match has_failed {
                     true => std::thread::sleep(MERGE_RETRY),
-                    false => news.wait(timers().certificates()),
+                    // Half of the minute within which a mount follows changed groups.
+                    false => news.wait(timers().certificates() / 2),
                 }
             }
         };
@@ -115,17 +127,49 @@ impl Security {
                 self.known.lock().introduced = HostUsers::default();
             }
         }
-        let peers = self.known.lock().peers.clone();
+        let (peers, mut regrouped) = (self.known.lock().peers.clone(), BTreeMap::new());
         for peer in peers.iter().filter_map(Weak::upgrade) {
             let Some(was) = peer.admitted().filter(|was| was.name != owner::NAME) else { continue };
             let is = self.members.get(&was.name).and_then(|is| self.admit(is, &was.pin));
-            if is.is_ok_and(|is| is == *was) || peer.is_over() {
+            if is.as_ref().is_ok_and(|is| is == was) || peer.is_over() {
+                continue;
+            }
+            if let Some(is) = is.ok().filter(|is| was.differs_in_groups(is)) {
+                regrouped.insert(is.name.clone(), is);
                 continue;
             }
             self.audit.note("ended", peer.name(), "access was revoked, expired or changed");
             peer.end();
             self.known.lock().revoked.add(peer.name(), now());
         }
+        regrouped.values().for_each(|member| drop(self.apply_groups(member)));
+    }
+
+    /// Closes the connections of a member that have other groups than `current`. Its mounts first
+    /// send the changes that they have acknowledged, which the new groups might not permit.
+    fn apply_groups(&self, current: &AuthenticatedMember) -> Option<JoinHandle<()>> {
+        let mut known = self.known.lock();
+        let is_outdated = |peer: &Arc<Peer>| {
+            !peer.is_over() && peer.admitted().is_some_and(|was| was.differs_in_groups(current))
+        };
+        let peers =
+            Vec::from_iter(known.peers.iter().filter_map(Weak::upgrade).filter(is_outdated));
+        let (tag, runtime) = (peers.first()?.tag(), known.runtime.clone());
+        known.revoked.add(&current.name, now());
+        drop(known);
+        self.audit.note("ended", &current.name, "the groups of its user have changed");
+        let Some((tag, runtime)) = tag.zip(runtime) else {
+            peers.iter().for_each(|peer| peer.end());
+            return None;
+        };
+        let recall = self.subtrees.clone().withdraw_delegations(tag);
+        Some(dfs_threads::spawn_on(&runtime, async move {
+            if !matches!(timeout(RECALL_TIMEOUT, recall).await, Ok(Ok(()))) {
+                let member = peers[0].name();
+                tracing::warn!(member, "applying changed groups to a mount with pending changes");
+            }
+            peers.iter().for_each(|peer| peer.end());
+        }))
     }
 }
 
@@ -149,12 +193,18 @@ impl Authenticator for Security {
             return Ok(Arc::new(Peer::name_server()));
         }
         let admitted = self.authenticate(chain)?;
+        // This connection may belong to a mount that still relies on the old groups.
+        let runtime = Handle::try_current().ok();
+        if let Some((applied, runtime)) = self.apply_groups(&admitted).zip(runtime.as_ref()) {
+            let _ = runtime.block_on(async { timeout(RECALL_WAIT, applied).await });
+        }
         // The owner's identity is found by the name server's address, so its data goes through here.
         let is_at_stores = is_ours && admitted.name != owner::NAME;
         let peer = Arc::new(Peer::member(admitted, is_at_stores, binding));
         let mut known = self.known.lock();
         known.peers.retain(|peer| peer.strong_count() > 0);
         known.peers.push(Arc::downgrade(&peer));
+        known.runtime = runtime;
         Ok(peer)
     }
 }

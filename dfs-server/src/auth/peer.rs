@@ -3,7 +3,7 @@
 use super::queries::SessionOwners;
 use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::limits::SESSIONS_PER_MEMBER;
-use dfs_core::negotiate::DELEGATION;
+use dfs_core::negotiate::{ACCOUNT, DELEGATION};
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
 use dfs_proto::v1::Rights;
 use dfs_tls::{Pin, digest};
@@ -121,6 +121,18 @@ pub struct AuthenticatedMember {
     pub speaker: TrustLevel,
     /// The member's access scope.
     pub reach: AccessScope,
+}
+
+impl AuthenticatedMember {
+    /// Whether `other` is this member after a change of only its user's groups.
+    pub(super) fn differs_in_groups(&self, other: &AuthenticatedMember) -> bool {
+        let (TrustLevel::One(was), TrustLevel::One(is)) = (&self.speaker, &other.speaker) else {
+            return false;
+        };
+        (&self.name, &self.rights, self.reach) == (&other.name, &other.rights, other.reach)
+            && was.uid == is.uid
+            && was != is
+    }
 }
 
 #[derive(Debug)]
@@ -411,12 +423,17 @@ impl Peer {
         self.speaker != TrustLevel::Everybody
     }
 
-    /// Removes features that the peer must not use. A single-user peer gets no delegations, because
-    /// its client cannot predict refusals: the user's groups or tickets can change in a session.
+    /// Removes features that the peer must not use. A single-user peer gets delegations only if
+    /// its client follows changes of the user's groups. Otherwise it could not predict refusals.
     pub fn limit(&self, features: &mut Vec<String>) {
-        if matches!(self.speaker, TrustLevel::One(_)) {
+        if self.acts_as().is_some() && !features.iter().any(|feature| feature == ACCOUNT) {
             features.retain(|feature| feature != DELEGATION);
         }
+    }
+
+    /// The prefix of this peer's client IDs, if authentication is enabled.
+    pub(super) fn tag(&self) -> Option<[u8; 8]> {
+        self.tag
     }
 
     /// Whether a session belongs to this peer.

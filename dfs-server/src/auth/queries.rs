@@ -27,6 +27,12 @@ pub trait SubtreeResolver: Send + Sync {
 
     /// Prepares the access checks for members that cannot act as root.
     fn prepare_checks(&self);
+
+    /// Waits until the sessions with this tag have sent the changes that they have acknowledged,
+    /// and acknowledge no others before the server has. Does not block.
+    fn withdraw_delegations(self: Arc<Self>, _tag: [u8; 8]) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// Relates sessions to peers, by the tag at the start of their client IDs.

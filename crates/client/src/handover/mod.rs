@@ -84,6 +84,8 @@ pub enum Kind {
     StoredPage = 32,
     /// By inode and owner: present if an unlock must report a refused page.
     RefusedPage = 33,
+    /// Present if the kernel does not check permissions.
+    ChecksPermissions = 34,
 }
 
 /// Identifies an entry. Unused numbers are 0.

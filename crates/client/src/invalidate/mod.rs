@@ -52,8 +52,9 @@ impl Events for Client {
             }
             self.notify_content(what, &mut ack, &mut deleted);
         }
+        let mut changed = stale.entries.iter_mut().filter(|entry| !entry.lapsed);
         if let [ino] = deleted[..]
-            && let [entry] = &mut stale.entries[..]
+            && let (Some(entry), None) = (changed.next(), changed.next())
         {
             // One name and one inode that loses its last link belong together. Pairing them lets
             // inotify watchers see the deletion.

@@ -43,6 +43,8 @@ pub(super) struct Cache {
     pub(super) unconfirmed: UnconfirmedChanges,
     pub(super) releases: Releases,
     pub(super) locations: Locations,
+    /// The kernel keeps the names of a directory only while its attributes are promised.
+    pub(super) names_need_attr: bool,
 }
 
 impl Cache {
@@ -61,6 +63,7 @@ impl Cache {
             unconfirmed: UnconfirmedChanges::default(),
             releases: Releases::default(),
             locations: Locations::new(),
+            names_need_attr: false,
         }
     }
 
@@ -391,6 +394,7 @@ impl Cache {
     pub(super) fn push_attr(&mut self, ino: Ino, seq: Seq, now: BootTime, stale: &mut Stale) {
         self.recent.raise(Key::Attr(ino), seq);
         self.include_released(Promise::Attr(ino), stale);
+        self.expire_names(ino, now, stale);
         let Some(node) = self.nodes.pop(&ino) else { return };
         stale.attr(ino, &node, now);
         if let Some((dir, name)) = node.location.filter(|_| self.locations.get(ino).is_none()) {

@@ -153,6 +153,7 @@ impl Batch<'_> {
         self.cache.releases.pending.insert(Promise::Attr(ino));
         self.out.attrs.push(ino);
         self.out.stale.attr(ino, &node, self.now);
+        self.cache.expire_names(ino, self.now, &mut self.out.stale);
         true
     }
 

@@ -84,6 +84,18 @@ impl Cache {
         is_released
     }
 
+    /// Makes the kernel look up the names of `dir` again, if a lookup is the only check of the
+    /// directory's search permission.
+    pub(super) fn expire_names(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) {
+        let known = self.names_need_attr.then(|| self.dirs.peek_mut(&dir)).flatten();
+        for (name, entry) in known.into_iter().flat_map(|known| known.names.iter_mut()) {
+            if entry.kernel_until > now && !std::mem::replace(&mut entry.is_expired, true) {
+                let name = name.clone();
+                stale.entries.push(StaleEntry { dir, name, deleted: None, lapsed: true });
+            }
+        }
+    }
+
     pub(super) fn share_attr(&mut self, ino: Ino, until: BootTime) -> Option<Attr> {
         if self.hidden(&Key::Attr(ino)) {
             return None;
@@ -110,6 +122,18 @@ impl Cache {
 }
 
 impl Metadata {
+    /// From now on, expires the kernel's names of a directory with the promise on its attributes.
+    pub(crate) fn tie_names_to_attributes(&self) {
+        self.cache().names_need_attr = true;
+    }
+
+    /// The same for a directory whose permissions this client has changed.
+    pub(crate) fn expire_names(&self, dir: Ino) -> Vec<StaleEntry> {
+        let (now, mut stale) = (self.clock.now(), Stale::default());
+        self.cache().expire_names(dir, now, &mut stale);
+        stale.entries
+    }
+
     /// Whether the kernel may cache this listing, which must be current. If so, it is invalidated
     /// when another client changes it.
     pub fn share_listing(&self, dir: Ino, id: u64) -> bool {
@@ -135,7 +159,7 @@ impl Metadata {
         {
             entry.is_directory = attr.kind == Kind::Directory;
         }
-        entry.kernel_until = entry.kernel_until.max(until);
+        (entry.kernel_until, entry.is_expired) = (entry.kernel_until.max(until), false);
         true
     }
 
@@ -148,7 +172,7 @@ impl Metadata {
         let known = entry.filter(|entry| entry.target.is_some());
         let is_known = known.is_some();
         if let Some(entry) = known {
-            entry.kernel_until = entry.kernel_until.max(until);
+            (entry.kernel_until, entry.is_expired) = (entry.kernel_until.max(until), false);
         }
         is_known
     }
@@ -177,6 +201,11 @@ impl Metadata {
     /// The target of a name as last reported to the kernel.
     pub fn reported_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
         self.cache().last_reported(dir, name).find_map(|target| target.attr)
+    }
+
+    /// Whether that target is a directory.
+    pub(crate) fn is_reported_directory(&self, dir: Ino, name: &Name) -> bool {
+        self.cache().last_reported(dir, name).next().is_some_and(|it| it.directory.is_some())
     }
 
     /// Returns the surviving directories that the kernel knows by a name that another client is
@@ -252,6 +281,25 @@ mod tests {
         metadata.store_name(stamp, &promised(3), dir, &name(1), Target::Present(Ino(8)));
         assert!(metadata.moved_in_kernel(dir, &name(1), ttl));
         assert_eq!(push(4).entries.len(), 1);
+    }
+
+    #[test]
+    fn names_expire_once_with_the_attributes_of_their_directory_if_they_are_tied() {
+        let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::ZERO)));
+        let (stamp, dir, target) = (metadata.stamp(), Ino(5), Target::Present(Ino(7)));
+        let share = || assert!(metadata.share_name(dir, &name(1), target, Duration::from_secs(10)));
+        let push = |seq| {
+            let items = vec![v1::InvalItem { what: Some(What::Attr(dir.0)) }];
+            metadata.push(&v1::Inval { seq, items }).entries
+        };
+        metadata.store_name(stamp, &promised(1), dir, &name(1), target);
+        share();
+        assert_eq!(push(2), []);
+        metadata.tie_names_to_attributes();
+        let expired = [StaleEntry { dir, name: name(1), deleted: None, lapsed: true }];
+        assert_eq!((push(3), push(4)), (expired.to_vec(), Vec::new()));
+        share();
+        assert_eq!(push(5), expired);
     }
 
     /// The kernel may cache no names of a busy directory, but it still holds their inodes.

@@ -18,6 +18,8 @@ pub(super) struct Entry {
     pub(super) target: Option<Target>,
     /// The kernel was told that the target is a directory.
     pub(super) is_directory: bool,
+    /// The kernel was told to look the name up again.
+    pub(super) is_expired: bool,
     pub(super) kernel_until: BootTime,
 }
 

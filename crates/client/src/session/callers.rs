@@ -1,8 +1,9 @@
 //! How the server maps the credentials of this client's callers.
 
-use super::Session;
-use dfs_core::FsError;
+use super::{Session, establish};
 use dfs_core::access::Credentials;
+use dfs_core::{FsError, negotiate};
+use dfs_proto::{convert, v1};
 
 impl Session {
     /// Whether the server maps root to `nobody`. Known from the first stream, before anything is
@@ -21,6 +22,24 @@ impl Session {
     /// The server user to which all calls are mapped, if any.
     pub fn acts_as(&self) -> Option<Credentials> {
         self.state().acts_as.clone().filter(|_| !self.multiuser)
+    }
+
+    /// The features for a control stream. The callers of a `multiuser` mount have their own accounts.
+    pub(super) fn features(&self) -> Vec<String> {
+        let mut features = establish::features();
+        features.retain(|feature| !self.multiuser || feature != negotiate::ACCOUNT);
+        features
+    }
+
+    /// Follows a change of that user's groups. The kernel's names and attributes depend on them.
+    pub(super) fn adopt_account(&self, attached: &v1::Attached) {
+        let Some(account) = attached.acts_as.as_ref().map(convert::credentials_from) else {
+            return;
+        };
+        if self.state().acts_as.replace(account.clone()).as_ref() != Some(&account) {
+            tracing::info!(account.gid, ?account.groups, "the account's groups have changed");
+            self.events().inspect(|events| events.stopped(self.clock.now()));
+        }
     }
 
     /// A caller's credentials as the server maps them, unless each user has a ticket.

@@ -240,7 +240,7 @@ impl<'a> Stream<'a> {
         let attach = v1::Attach {
             sid: identity.sid,
             epoch: identity.epoch,
-            features: establish::features(),
+            features: self.session.features(),
             takeover: self.session.events().and_then(|events| events.takeover()),
             known: self.session.events().and_then(|it| self.session.known.report(it.open_inodes())),
         };
@@ -279,6 +279,7 @@ impl<'a> Stream<'a> {
             // The server repeats all losses of the session. These would hit newer locks.
             attached.lost.retain(|lost| !matches!(lost.what, Some(v1::lost::What::Locks(_))));
         }
+        self.session.adopt_account(&attached);
         let (restarted, restated) = {
             let mut state = self.session.state();
             let last = state.attached.starts.first();

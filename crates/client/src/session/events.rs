@@ -25,7 +25,8 @@ pub trait Events: Send + Sync {
     /// The lease or the session has expired, so nothing cached may be used. The kernel's caches may
     /// have been stale since `since`.
     fn lapsed(&self, since: BootTime);
-    /// The process or machine was suspended since `since`, but the lease is still valid.
+    /// The kernel's caches may be stale since `since` although the lease is valid, because the
+    /// process or machine was suspended, or the account's groups have changed.
     fn stopped(&self, since: BootTime);
     /// The lease is live after `lapsed` or `restarted`.
     fn resumed(&self);

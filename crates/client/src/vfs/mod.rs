@@ -17,6 +17,7 @@ mod lock;
 mod mount_point;
 mod names;
 mod open;
+mod personal;
 mod prefetch;
 mod read;
 mod remove;
@@ -73,6 +74,7 @@ pub struct Vfs {
     totals: statfs::Totals,
     root_cache: mount_point::RootCache,
     strict: strict::Handles,
+    personal: personal::Personal,
     /// Has one receiver for each write-back in progress.
     write_backs: watch::Sender<()>,
 }
@@ -129,9 +131,24 @@ impl Vfs {
 
     fn new(client: Arc<Client>, content: Arc<Content>, root: Ino) -> Vfs {
         client.metadata.paths_begin_at(root);
-        let (dirs, totals, root_cache, strict, write_backs) = Default::default();
+        let (dirs, totals, root_cache, strict, personal, write_backs) = Default::default();
         let prefetcher = prefetch::ListingPrefetcher::new(&client);
-        Vfs { client, content, root, dirs, prefetcher, totals, root_cache, strict, write_backs }
+        let vfs = Vfs {
+            client,
+            content,
+            root,
+            dirs,
+            prefetcher,
+            totals,
+            root_cache,
+            strict,
+            personal,
+            write_backs,
+        };
+        if vfs.client.table().get::<()>(handover::Kind::ChecksPermissions.only()).is_some() {
+            vfs.check_permissions();
+        }
+        vfs
     }
 
     /// The directory that is the root here.

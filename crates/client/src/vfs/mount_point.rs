@@ -8,7 +8,7 @@ use super::{Entry, Vfs};
 use crate::config::RetryPolicy;
 use crate::handover::Kind;
 use crate::metadata::Xattrs;
-use dfs_core::access::{Credentials, READ};
+use dfs_core::access::{Credentials, READ, permits};
 use dfs_core::attr::Attr;
 use dfs_core::xattr::{Namespace, namespace};
 use dfs_core::{BootTime, Code, FsError, Ino, Result};
@@ -168,6 +168,16 @@ impl Vfs {
             true => Ok(()),
             false => Err(FsError::new(Code::WouldBlock, "the permissions of the root are unknown")),
         }
+    }
+
+    /// Like [`access`](Vfs::access) for the root, by its last known mode during an outage.
+    #[doc(hidden)]
+    pub async fn access_outside(&self, creds: &Credentials, mask: u32) -> Result<()> {
+        let known = || {
+            let attr = self.root_cache.0.lock().attr.clone()?;
+            permits(creds, &attr, None, mask).then_some(())
+        };
+        self.or_known(self.access(creds, self.root, mask), known).await
     }
 
     /// Ends the rechecks, immediately unless the permissions have changed during the outage.

@@ -40,6 +40,7 @@ impl Vfs {
 
     async fn find(&self, creds: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
         self.client.session.gate().await?;
+        self.check_search(creds, dir).await?;
         let mut known = self.known(creds, dir, name)?;
         if known.is_none() {
             self.prefetcher.before_lookup(creds, dir).await?;
@@ -78,7 +79,9 @@ impl Vfs {
     fn entry_or_error(&self, dir: Ino, name: &Name, error: FsError) -> Result<Found> {
         let says_nothing = matches!(error.code, Code::AccessDenied | Code::NotPermitted | Code::Io);
         // In an old tree, the kernel's own check knows only the permissions of that time.
-        let is_unchecked = is_old(dir) || error.code != Code::Io && self.needs_recheck(dir);
+        let is_unchecked = is_old(dir)
+            || error.code != Code::Io && self.needs_recheck(dir)
+            || error.code == Code::AccessDenied && self.checks_permissions();
         match self
             .client
             .metadata
@@ -97,6 +100,9 @@ impl Vfs {
         }
         let name = Name::new(name).ok()?;
         self.client.session.lease_left()?;
+        if self.checks_permissions() {
+            self.client.metadata.attr(dir)?;
+        }
         let found = self.known(creds, dir, &name).transpose()?;
         self.client.metrics.hits.inc();
         self.prefetcher.lookup_hit(creds, dir);
@@ -179,7 +185,7 @@ impl Vfs {
     }
 
     fn absent(&self, dir: Ino, name: &Name) -> Found {
-        Found::Absent { ttl: self.name_ttl(dir, name, Target::Absent, self.client.ttl()) }
+        Found::Absent { ttl: self.name_ttl(dir, name, None, self.client.ttl()) }
     }
 
     /// The entry for an inode found by name. The TTL applies to both.
@@ -188,17 +194,21 @@ impl Vfs {
             self.client.metadata.record_location(dir, name, Target::Present(attr.ino));
         }
         let mut entry = self.client.entry(attr);
-        entry.ttl = self.name_ttl(dir, name, Target::Present(entry.attr.ino), entry.ttl);
+        entry.ttl = self.name_ttl(dir, name, Some(&entry.attr), entry.ttl);
         entry
     }
 
     /// How long the kernel may cache the target of a name, at most `ttl`.
-    fn name_ttl(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> Duration {
-        let is_uncached = self.client.kernel.is_busy(dir) || self.needs_recheck(dir);
+    fn name_ttl(&self, dir: Ino, name: &Name, attr: Option<&Attr>, ttl: Duration) -> Duration {
+        let target = attr.map_or(Target::Absent, |attr| Target::Present(attr.ino));
+        let needs_lookups = || self.needs_lookups(dir, attr.map(|attr| attr.kind));
+        let is_uncached =
+            self.client.kernel.is_busy(dir) || self.needs_recheck(dir) || needs_lookups();
         let ttl = if is_uncached { Duration::ZERO } else { ttl };
         // Recorded even with a zero TTL, because the kernel knows directories by such names.
         let shared = self.client.metadata.share_name(dir, name, target, ttl);
-        if shared { ttl } else { Duration::ZERO }
+        // An invalidation of the directory since the first check has missed this name.
+        if shared && !needs_lookups() { ttl } else { Duration::ZERO }
     }
 
     /// The parent directory; the root of this mount is its own parent.

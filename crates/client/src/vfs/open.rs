@@ -145,7 +145,10 @@ impl Vfs {
     /// not opened. The server does not check `creds`, which may lack supplementary groups.
     pub fn open_now(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
         let Client { session, config, metadata, .. } = &*self.client;
-        let is_clear = |attr: Attr| permits_in_any_group(creds, &attr, required_access(flags));
+        let is_clear = |attr: Attr| match session.acts_as() {
+            Some(account) => self.permits(&account, &attr, required_access(flags)) == Some(true),
+            None => permits_in_any_group(creds, &attr, required_access(flags)),
+        };
         let is_permitted =
             !session.root_squash() || !config.multiuser && metadata.attr(ino).is_some_and(is_clear);
         match is_permitted && self.is_strict_now(ino) == Some(false) {

@@ -45,7 +45,8 @@ impl Services {
             (Some(_), Some(_)) => StoresFor::Guarded,
             (Some(_), None) => StoresFor::Nobody,
         };
-        self.server.sessions.attach_with(attach, self.peer.is_squashed(), stores, losses)
+        let acts_as = self.peer.acts_as().map(credentials_to);
+        self.server.sessions.attach_as(attach, self.peer.is_squashed(), acts_as, stores, losses)
     }
 
     /// Processes the client's control messages until the stream ends.

@@ -8,7 +8,7 @@ use crate::nameserver::state::{NOBODY, State};
 use crate::storage::metadata::records::{Point, View};
 use dfs_core::callback::{self, Hold, IntentKey, Key, MutationId};
 use dfs_core::history::view::in_view;
-use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId, limits};
+use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId, limits, negotiate};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,6 +136,21 @@ impl Coherence {
     /// while clients reclaim their state after a restart.
     pub async fn recall_delegations(&self) -> Result<()> {
         self.end_delegations(&self.delegated()?).await
+    }
+
+    /// Recalls the delegations of the sessions whose client ID starts with `tag`. They get no new
+    /// ones until they attach again.
+    #[doc(hidden)]
+    pub async fn withdraw_delegations(&self, tag: &[u8]) -> Result<()> {
+        let inos = {
+            let mut machines = self.state.lock();
+            let rows = machines.rows.iter().filter(|(_, row)| row.uuid.starts_with(tag));
+            let sessions = BTreeSet::from_iter(rows.map(|(sid, _)| *sid));
+            sessions.iter().for_each(|sid| machines.outboxes.withdraw(*sid, negotiate::DELEGATION));
+            let held = machines.hub.delegations().into_iter();
+            Vec::from_iter(held.filter(|(_, sid)| sessions.contains(sid)).map(|(ino, _)| ino))
+        };
+        self.end_delegations(&inos).await
     }
 
     /// Like [`recall_delegations`](Coherence::recall_delegations), for a directory and all below it.

@@ -107,6 +107,19 @@ impl Sessions {
         attach: &v1::Attach,
         squashed: bool,
         stores: StoresFor,
+        losses: Losses,
+    ) -> Result<(u64, Receiver<Message>)> {
+        self.attach_as(attach, squashed, None, stores, losses)
+    }
+
+    /// As [`attach_with`](Sessions::attach_with), and reports the user that all calls act as.
+    #[doc(hidden)]
+    pub fn attach_as(
+        &self,
+        attach: &v1::Attach,
+        squashed: bool,
+        acts_as: Option<v1::Caller>,
+        stores: StoresFor,
         Losses { reused, lost_versions }: Losses,
     ) -> Result<(u64, Receiver<Message>)> {
         let now = self.state.clock.now();
@@ -144,6 +157,7 @@ impl Sessions {
             takeovers: true,
             promises_max: machines.hub.promises_max() as u64,
             defers_squashed: true,
+            acts_as,
             batched_releases: true,
             calls_in_turn: true,
             dependent_calls: true,

@@ -70,6 +70,13 @@ impl Outboxes {
         self.open.get(&sid).is_some_and(|outbox| outbox.features.contains(&feature))
     }
 
+    /// Stops using a feature with a session, until it attaches again.
+    pub(crate) fn withdraw(&mut self, sid: SessionId, feature: &str) {
+        if let Some(outbox) = self.open.get_mut(&sid) {
+            outbox.features.retain(|known| *known != feature);
+        }
+    }
+
     /// Removes this stream, unless it was already replaced.
     pub fn close_stream(&mut self, sid: SessionId, stream: u64) {
         if self.open.get(&sid).is_some_and(|outbox| outbox.stream == stream) {
