@@ -1,5 +1,6 @@
 //! Requests as a reverse proxy forwards them, with `--http-public-url`.
 
+use super::sign_in::{cookies, open_window};
 use super::{Client, message};
 use crate::harness::run;
 use crate::harness::site::Site;
@@ -45,6 +46,12 @@ fn link_and_cookie_stay_below_the_prefix() {
         assert_eq!(opened.header("location"), Some("./"));
         let cookie = format!("dfs-token={token}; HttpOnly; SameSite=Strict");
         assert_eq!(opened.header("set-cookie").unwrap(), format!("{cookie}; Secure"));
+        let window = open_window(&operator).await;
+        let opened = operator.expect(303, &format!("GET {window}/?token={token}"), "").await;
+        assert_eq!(cookies(&opened), [format!("{cookie}; Secure")]);
+        let entered = operator.send("POST /v1/auth/session?window", &[ORIGIN], "").await;
+        let expected = ["", &window].map(|path| format!("{cookie}; Path=/dfs{path}; Secure"));
+        assert_eq!(cookies(&entered), expected);
         let direct = format!("Origin: http://{}", operator.host);
         for (origin, rest) in [(ORIGIN, "Path=/dfs; Secure"), (&direct, "Path=/")] {
             let signed_in = operator.send("POST /v1/auth/session", &[origin], "").await;

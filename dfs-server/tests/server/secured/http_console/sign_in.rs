@@ -2,7 +2,7 @@
 
 use super::{Client, column, message};
 use crate::harness::run;
-use crate::harness::site::Site;
+use crate::harness::site::{Answer, Site};
 use dfs_core::access::Credentials;
 use serde_json::json;
 
@@ -37,6 +37,64 @@ fn browser_gets_the_page_without_a_token_and_signs_in_with_one() {
         let signed_out = browser.send("DELETE /v1/auth/session", &[&cookie], "").await;
         assert_eq!(signed_out.status, 204);
         assert!(signed_out.header("set-cookie").unwrap().starts_with("dfs-token=; Max-Age=0;"));
+    });
+}
+
+/// The `Set-Cookie` headers of a response.
+pub(super) fn cookies(reply: &Answer) -> Vec<&str> {
+    reply.head.lines().filter_map(|line| line.strip_prefix("set-cookie: ")).collect()
+}
+
+/// Opens a client's link as a browser does, and returns the path of its window.
+pub(super) async fn open_window(client: &Client) -> String {
+    let query = format!("/?token={}", client.token);
+    let opened = client.anonymous().send(&format!("GET {query}"), &["Accept: text/html"], "").await;
+    format!("/{}", opened.header("location").unwrap().strip_suffix(&query).unwrap())
+}
+
+#[test]
+fn window_accepts_only_the_cookie_of_its_link() {
+    run(async {
+        let (_site, operator) = Client::start(&[]).await;
+        let ([_, first, latest], browser) = (operator.users().await, operator.anonymous());
+        let (window, other) = (open_window(&first).await, open_window(&latest).await);
+        let link = format!("/?token={}", first.token);
+        let opened = browser.expect(303, &format!("GET {window}{link}"), "").await;
+        let set = format!("dfs-token={}; HttpOnly; SameSite=Strict; Path={window}", first.token);
+        assert_eq!((opened.header("location"), cookies(&opened)), (Some("./"), vec![set.as_str()]));
+        let misplaced = browser.expect(303, &format!("GET {other}{link}"), "").await;
+        assert_eq!(misplaced.header("location").unwrap(), format!("../..{link}"));
+        assert!(cookies(&misplaced).is_empty());
+
+        let only = |client: &Client| format!("Cookie: dfs-token={}", client.token);
+        let both = format!("{}; dfs-token={}", only(&latest), first.token);
+        for (path, user) in [(window.as_str(), "daemon"), (&other, "bin"), ("", "bin")] {
+            let caller = browser.send(&format!("GET {path}/v1/auth"), &[&both], "").await;
+            assert_eq!(caller.json()["user"], user, "{path}");
+        }
+        for path in [window.as_str(), "/window/none"] {
+            let refused = browser.send(&format!("GET {path}/v1/auth"), &[&only(&latest)], "").await;
+            assert_eq!(refused.status, 401, "{path}");
+        }
+        let members = format!("GET {window}/v1/auth/members");
+        assert_eq!(browser.send(&members, &[&both], "").await.status, 403);
+        let put = format!("PUT {window}/v1/files/home/a");
+        assert_eq!(browser.send(&put, &[&both, "Origin: http://a.example"], "").await.status, 403);
+        assert_eq!(browser.send(&put, &[&both], "").await.status, 201);
+        first.expect(404, "DELETE /window/a;Path=/v1/auth/session", "").await;
+
+        let entered = browser.send("POST /v1/auth/session?window", &[&only(&first)], "").await;
+        assert_eq!(
+            format!("/{}", entered.json()["window"].as_str().unwrap()),
+            format!("{window}/")
+        );
+        assert_eq!(cookies(&entered), [&set]);
+        let sign_out = format!("DELETE {window}/v1/auth/session");
+        for (sent, paths) in [(both, vec![window.as_str()]), (only(&first), vec!["/", &window])] {
+            let reply = browser.send(&sign_out, &[&sent], "").await;
+            let cleared = cookies(&reply).into_iter().map(|set| set.split_once("Path=").unwrap().1);
+            assert_eq!(cleared.collect::<Vec<_>>(), paths);
+        }
     });
 }
 
