@@ -41,9 +41,8 @@ def console(browser: Browser, site: Site) -> Iterator[Console]:
 
     with browser.new_context(ignore_https_errors=True, locale="en-GB") as context:
         context.set_default_timeout(TIMEOUT_S * 1000)
-        page = context.new_page()
-        page.on("console", check_message)
-        page.on("pageerror", lambda error: problems.append(str(error)))
-        page.on("dialog", lambda dialog: problems.append(f"native dialog: {dialog.message}"))
-        yield Console(page)
+        context.on("console", check_message)
+        context.on("weberror", lambda error: problems.append(str(error.error)))
+        context.on("dialog", lambda dialog: problems.append(f"native dialog: {dialog.message}"))
+        yield Console(context.new_page())
     assert not problems

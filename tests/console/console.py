@@ -15,6 +15,16 @@ class Console:
         self.names = page.get_by_role("grid").locator("tbody a")
         self.search = page.get_by_role("searchbox")
 
+    def new_window(self, link: str) -> "Console":
+        """Open a link in another window of the same browser."""
+        other = Console(self.page.context.new_page())
+        other.page.goto(link)
+        return other
+
+    def expect_user(self, name: str) -> None:
+        """Wait until the window acts as a user."""
+        expect(self.page.get_by_role("banner")).to_contain_text(f"Acting as {name}")
+
     def expect_names(self, *names: str) -> None:
         """Wait until the file table shows exactly these names."""
         expect(self.names).to_have_text(list(names))

@@ -37,6 +37,11 @@ def write_tree(root: Path, files: dict[str, bytes]) -> Path:
     return root
 
 
+def token_of(link: str) -> str:
+    """Return the token in a console link."""
+    return link.split("?token=")[1]
+
+
 class Site:
     """A server with an HTTP listener, and whatever else a test starts."""
 
@@ -47,7 +52,8 @@ class Site:
         self.address = free_address()
         self.http_address = free_address()
         self.url = f"http://{self.http_address}/"
-        self.token = ""
+        #: The administrator's link and its token. Without authentication, the link is the URL.
+        self.link, self.token = self.url, ""
 
     def spawn(self, *command: str | Path) -> subprocess.Popen[bytes]:
         """Start a process that ends with the test. pytest shows its output after a failure."""
@@ -65,23 +71,26 @@ class Site:
         """Run the `dfs` command."""
         return self.run("dfs", "--server", self.address, *arguments)
 
-    def start(self, *flags: str, user: str | None = "root", secured: bool = False) -> None:
-        """Start the server, with `user` as `--http-user`."""
-        if secured:
-            self.run("dfs-server", "secure", "--data", self.data)
+    def start(self, *flags: str, secured: bool = True) -> None:
+        """Start the server, and create the administrator's link as the manual does."""
         self.server = self.spawn(
             PROGRAMS / "dfs-server",
             f"--data={self.data}",
             f"--listen={self.address}",
             f"--http-listen={self.http_address}",
             "--durability=relaxed",
-            *([f"--http-user={user}"] if user else []),
+            *(["--secure"] if secured else []),
             *flags,
         )
         await_listener(self.http_address)
         if secured:
-            self.token = self.new_token()
+            self.link = self.new_link("console", "--admin")
+            self.token = token_of(self.link)
         until("the server replies", lambda: self.request("GET", "status"))
+
+    def start_open(self, *flags: str) -> None:
+        """Start a server without authentication, which stores and mounts join uninvited."""
+        self.start("--http-user=root", *flags, secured=False)
 
     def start_with(self, files: dict[str, bytes], *flags: str, **options: Any) -> None:
         """Start a server that has these files."""
@@ -130,14 +139,14 @@ class Site:
         self.spawn(shutil.which("nginx") or "/usr/sbin/nginx", "-e", "stderr", "-c", config)
         await_listener(f"127.0.0.1:{port}")
 
-    def new_token(self, *arguments: str) -> str:
-        """Return the token that `dfs-server token` prints."""
-        printed = self.run("dfs-server", "token", *arguments, "--data", self.data)
-        return str(re.findall(r"token=(\S+)", printed)[0])
+    def new_link(self, *arguments: str) -> str:
+        """Return the link that `dfs-server token` prints."""
+        return self.run("dfs-server", "token", *arguments, "--data", self.data).strip()
 
-    def request(self, method: str, route: str, body: bytes | None = None) -> bytes:
-        """Send a request to the API, as an administrator."""
-        headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
+    def request(self, method: str, route: str, body: bytes | None = None, link: str = "") -> bytes:
+        """Send a request to the API with the token of a link, by default the administrator's."""
+        token = token_of(link) if link else self.token
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
         request = urllib.request.Request(f"{self.url}v1/{route}", body, headers, method=method)
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(request, timeout=TIMEOUT_S) as response:

@@ -9,7 +9,7 @@ from servers import Site
 def test_files_are_managed_with_the_keyboard(site: Site, console: Console) -> None:
     site.start_with({"work/b.txt": b"contents", "work/c": b"", "work/d": b""})
     focused = console.page.locator("tr:focus a")
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.expect_names("work")
     console.press("ArrowDown", "Enter")
     console.expect_names("b.txt", "c", "d")
@@ -39,7 +39,7 @@ def test_files_are_managed_with_the_keyboard(site: Site, console: Console) -> No
 
 def test_keys_act_on_the_row_that_was_clicked(site: Site, console: Console) -> None:
     site.start_with({"first": b"", "second": b""})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.follow("second")
     console.press("Escape", "Delete")
     expect(console.dialog).to_contain_text("Delete “second”")
@@ -47,7 +47,7 @@ def test_keys_act_on_the_row_that_was_clicked(site: Site, console: Console) -> N
 
 def test_selecting_does_not_move_the_rows(site: Site, console: Console) -> None:
     site.start_with({"file": b""})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.expect_names("file")
     for width in [800, 1000, 1130]:
         console.page.set_viewport_size({"width": width, "height": 700})
@@ -59,12 +59,11 @@ def test_selecting_does_not_move_the_rows(site: Site, console: Console) -> None:
 
 def test_no_view_scrolls_sideways_on_a_phone(site: Site, console: Console) -> None:
     name = "long" * 40
-    site.start_with({f"{name}/{name}": b"x" * 500, f"{name}/{name}2": b""}, secured=True)
+    site.start_with({f"{name}/{name}": b"x" * 500, f"{name}/{name}2": b""})
     site.request("POST", f"snapshots/{name}?name={name[:60]}")
     site.request("DELETE", f"files/{name}/{name}2")
-    site.new_token(name[:60], "--as=daemon", f"--path=/{name}")
+    site.new_link(name[:60], "--as=daemon", f"--path=/{name}")
     console.page.set_viewport_size({"width": 360, "height": 700})
-    console.page.goto(f"{site.url}?token={site.token}")
     # Cards clip their contents, so the width of the page alone would miss an overflow.
     overflowing = """[...document.querySelectorAll("body *")]
         .filter((element) => element.getBoundingClientRect().right > innerWidth)
@@ -77,10 +76,10 @@ def test_no_view_scrolls_sideways_on_a_phone(site: Site, console: Console) -> No
         ("members", "Revoke"),
         ("server", "All checks pass"),
     ]:
-        console.page.goto(f"{site.url}#{view}")
+        console.page.goto(f"{site.link}#{view}")
         expect(console.page.get_by_role("main")).to_contain_text(text)
         assert console.page.evaluate(overflowing) == [], view
-    console.page.goto(f"{site.url}#/{name}")
+    console.page.goto(f"{site.link}#/{name}")
     console.select(name)
     assert console.page.evaluate(overflowing) == []
     console.click("Rename")
@@ -89,7 +88,7 @@ def test_no_view_scrolls_sideways_on_a_phone(site: Site, console: Console) -> No
 
 def test_colours_follow_the_system(site: Site, console: Console) -> None:
     site.start()
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     header = console.page.get_by_role("banner")
     expect(header).to_have_css("background-color", "rgb(255, 255, 255)")
     console.page.emulate_media(color_scheme="dark")

@@ -12,7 +12,7 @@ PIXEL = base64.b64decode("R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRA
 
 def test_listing_follows_other_clients(site: Site, console: Console) -> None:
     site.start_with({"old": b"1"})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.expect_names("old")
     site.write("new")
     console.expect_names("new", "old")
@@ -23,7 +23,7 @@ def test_listing_follows_other_clients(site: Site, console: Console) -> None:
 def test_sorting_and_search_cover_all_pages(site: Site, console: Console) -> None:
     files = {f"file{number}": b"" for number in range(1, 2501)}
     site.start_with({**files, "file1777": b"largest", "zone/deep/File2499.txt": b""})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.expect_names("zone", *(f"file{number}" for number in range(1, 100)))
     console.click("Next page")
     console.expect_text("101\N{EN DASH}200 of 2,501")
@@ -54,14 +54,14 @@ def test_change_during_a_load_is_not_lost(site: Site, console: Console) -> None:
         route.fulfill(response=outdated)
 
     console.page.route("**/v1/list/**", change_before_the_reply, times=1)
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.expect_names("added", "unchanged")
 
 
 def test_listing_works_without_the_change_stream(site: Site, console: Console) -> None:
     site.start_with({"file": b""})
     console.page.route("**/v1/changes/**", lambda route: route.abort())
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.click("New directory")
     console.submit("Create", {"Name": "new"})
     console.expect_names("new", "file")
@@ -69,19 +69,19 @@ def test_listing_works_without_the_change_stream(site: Site, console: Console) -
 
 def test_refused_or_missing_directory_shows_only_its_error(site: Site, console: Console) -> None:
     (site.directory / "import/private").mkdir(parents=True, mode=0o700)
-    site.start_with({"public": b""}, user="nobody")
-    console.page.goto(site.url)
+    site.start_with({"public": b""}, secured=False)
+    console.page.goto(site.link)
     console.follow("private")
     expect(console.page.get_by_role("alert")).to_contain_text("acted as the user nobody")
     console.expect_names()
-    console.page.goto(f"{site.url}#/missing")
+    console.page.goto(f"{site.link}#/missing")
     expect(console.page.get_by_role("alert")).to_contain_text("missing")
     console.expect_names()
 
 
 def test_removal_of_the_open_directory_is_shown(site: Site, console: Console) -> None:
     site.start_with({"directory/file": b""})
-    console.page.goto(f"{site.url}#/directory")
+    console.page.goto(f"{site.link}#/directory")
     console.expect_names("file")
     site.request("DELETE", "files/directory?recursive=true")
     console.expect_text("Cannot list this directory")
@@ -92,7 +92,7 @@ def test_hostile_names_are_text(site: Site, console: Console) -> None:
     site.start_with({f"{directory}/{markup}": b"", f"{directory}/line\nbreak": b""})
     site.write(f"{directory}/x\N{RIGHT-TO-LEFT OVERRIDE}gpj.exe")
     site.write(directory.encode() + b"/z\xff", b"not UTF-8")
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.follow(directory)
     console.expect_names(markup, r"line\u000abreak", r"x\u202egpj.exe", "z\ufffd")
     console.follow("z\ufffd")
@@ -106,7 +106,7 @@ def test_hostile_names_are_text(site: Site, console: Console) -> None:
     console.expect_text(markup)
     expect(console.page.locator("main img")).to_have_count(0)
 
-    console.page.goto(f"{site.url}#/%2e%2e/..")
+    console.page.goto(f"{site.link}#/%2e%2e/..")
     console.expect_names(directory)
 
 
@@ -121,7 +121,7 @@ def test_previews_never_run_contents(site: Site, console: Console) -> None:
         "long.log": (b"line\n" * 60_000, "the first 256.0 KiB"),
     }
     site.start_with({"pixel.gif": PIXEL} | {name: data for name, (data, _) in previews.items()})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     for name, (_, text) in previews.items():
         console.follow(name)
         expect(console.dialog).to_contain_text(text)
@@ -134,6 +134,6 @@ def test_preview_of_a_symbolic_link_names_its_target(site: Site, console: Consol
     site.start()
     link = b'{"changes": [{"do": "symlink", "path": "link", "target": "elsewhere"}]}'
     site.request("POST", "transactions", link)
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.follow("link")
     expect(console.dialog).to_contain_text("A symbolic link to “elsewhere”")

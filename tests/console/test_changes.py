@@ -17,7 +17,7 @@ def unzip(path: Path) -> dict[str, bytes]:
 
 def test_create_rename_move_and_delete(site: Site, console: Console) -> None:
     site.start_with({name: name.encode() for name in "bcde"})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.click("New directory")
     console.submit("Create", {"Name": "a/b"})
     expect(console.dialog).to_contain_text("cannot contain a slash")
@@ -44,7 +44,7 @@ def test_create_rename_move_and_delete(site: Site, console: Console) -> None:
 
 def test_search_deselects_what_it_hides(site: Site, console: Console) -> None:
     site.start_with({"keep": b"", "remove": b""})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.select("keep", "remove")
     console.search.fill("remove")
     console.click("Delete")
@@ -58,7 +58,7 @@ def test_upload_asks_before_replacing(site: Site, console: Console, tmp_path: Pa
     data = random.randbytes(300_000)
     local = write_tree(tmp_path / "local", {"a.bin": data, "b": b"new", "c": b"new"})
     site.start_with({"b": b"old", "c": b"old"})
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.upload("Upload files", local / "a.bin", local / "b")
     console.submit("Skip")
     console.expect_text("Skipped 1 existing file")
@@ -75,8 +75,8 @@ def test_upload_asks_before_replacing(site: Site, console: Console, tmp_path: Pa
 
 def test_upload_with_default_settings_explains_the_remedy(site: Site, console: Console) -> None:
     local = write_tree(site.directory / "local", {"photo.jpg": bytes(5_000_000)})
-    site.start(user=None)
-    console.page.goto(site.url)
+    site.start(secured=False)
+    console.page.goto(site.link)
     console.expect_text("Acting as nobody")
     console.upload("Upload files", local / "photo.jpg")
     expect(console.notices.get_by_role("alert")).to_contain_text("photo.jpg")
@@ -86,7 +86,7 @@ def test_upload_with_default_settings_explains_the_remedy(site: Site, console: C
 def test_upload_can_be_cancelled(site: Site, console: Console, tmp_path: Path) -> None:
     local = write_tree(tmp_path / "local", {"slow": bytes(20_000_000)})
     site.start()
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.expect_text("This directory is empty")
     session = console.page.context.new_cdp_session(console.page)
     link = {"offline": False, "latency": 0, "downloadThroughput": -1, "uploadThroughput": 100_000}
@@ -102,7 +102,7 @@ def test_upload_can_be_cancelled(site: Site, console: Console, tmp_path: Path) -
 def test_directory_round_trip(site: Site, console: Console, tmp_path: Path) -> None:
     files = {"a": b"1", "b&c": b"2", "sub dir/deep/ü": b"3"}
     site.start()
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.upload("Upload directory", write_tree(tmp_path / "tree", files))
     console.expect_text("Uploaded 3 files")
     name, archive = console.download("Download tree")
@@ -117,7 +117,7 @@ def test_directory_round_trip(site: Site, console: Console, tmp_path: Path) -> N
 def test_hundreds_of_selected_files_are_one_archive(site: Site, console: Console) -> None:
     files = {f"holiday photo number {n:03}.jpg": b"%d" % n for n in range(400)}
     site.start_with(files)
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     first = next(iter(files))
     console.select(first)
     console.press("Control+a")
@@ -130,7 +130,7 @@ def test_drop_includes_empty_directories(site: Site, console: Console, tmp_path:
     local = write_tree(tmp_path / "local", {"tree/file": b"1", "single": b"2"})
     (local / "tree/empty").mkdir()
     site.start()
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.expect_text("This directory is empty")
     console.drop(local / "tree", local / "single")
     console.expect_text("Uploaded 2 files")

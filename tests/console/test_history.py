@@ -14,7 +14,7 @@ def test_trash_restores_and_purges(site: Site, console: Console) -> None:
     site.start_with({"work/report": b"text", "secret": b""})
     site.request("DELETE", "files/work?recursive=true")
     site.request("DELETE", "files/secret")
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.follow("Trash")
     console.click("Restore", console.row("/work"))
     console.submit("Restore")
@@ -25,29 +25,13 @@ def test_trash_restores_and_purges(site: Site, console: Console) -> None:
     console.expect_text("The trash is empty")
 
 
-def test_empty_trash_names_the_users_that_it_affects(site: Site, console: Console) -> None:
-    site.start_with({"report": b"text"}, secured=True)
-    site.request("DELETE", "files/report")
-    for rights, files in [
-        ("--as=daemon", "All deleted files that you own"),
-        ("--admin", "The deleted files of all users"),
-    ]:
-        console.page.goto(f"{site.url}?token={site.new_token(rights)}")
-        console.follow("Trash")
-        console.click("Empty trash")
-        expect(console.dialog).to_contain_text(f"{files} at or below “/”")
-    expect(console.row("/report")).to_have_count(1)
-    console.submit("Delete permanently")
-    console.expect_text("The trash is empty")
-
-
 def test_version_is_restored_as_a_copy_and_in_place(site: Site, console: Console) -> None:
     site.start_with({"report.txt": b"draft"})
     site.request("POST", "snapshots/?name=first")
     site.write("report.txt", b"overwritten")
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.click("Versions report.txt")
-    expect(console.row("current")).to_contain_text("11 B")
+    expect(console.row("current")).to_contain_text("11 Broot:root")
     console.submit("Restore")
     console.dialog.get_by_label("Restore as a copy").check()
     console.submit("Restore")
@@ -66,7 +50,7 @@ def test_version_is_restored_as_a_copy_and_in_place(site: Site, console: Console
 
 def test_snapshot_is_taken_browsed_restored_and_deleted(site: Site, console: Console) -> None:
     site.start_with({"work/a": b"old", "work/b": b"old"})
-    console.page.goto(f"{site.url}#snapshots/work")
+    console.page.goto(f"{site.link}#snapshots/work")
     console.click("Take snapshot")
     console.submit("Take snapshot", {"Name": "monday"})
     expect(console.row("monday")).to_be_visible()
@@ -81,6 +65,7 @@ def test_snapshot_is_taken_browsed_restored_and_deleted(site: Site, console: Con
     console.expect_text("Restored “/work/a”")
     assert (site.read("work/a"), site.read("work/b")) == (b"old", b"new")
     console.click("Restore this directory")
+    expect(console.dialog).to_contain_text("The directory “/work” returns to its state of “monday”")
     console.submit("Restore")
     console.expect_text("Restored “/work”")
     console.follow("Return to the current files")
@@ -88,6 +73,7 @@ def test_snapshot_is_taken_browsed_restored_and_deleted(site: Site, console: Con
 
     console.follow("Snapshots")
     console.click("Delete snapshot", console.row("monday"))
+    expect(console.dialog).to_contain_text("of “/work” and everything below it that root took")
     console.submit("Delete")
     expect(console.row("monday")).to_have_count(0)
 
@@ -99,7 +85,7 @@ def test_file_is_recovered_from_an_earlier_time(site: Site, console: Console) ->
     moment = int(time.time()) + 2
     until("the chosen second has passed", lambda: time.time() > moment + 1)
     site.write("report", b"ruined")
-    console.page.goto(f"{site.url}#snapshots/")
+    console.page.goto(f"{site.link}#snapshots/")
     # The input normalizes a time without seconds.
     typed = datetime.fromtimestamp(moment).isoformat().removesuffix(":00")
     console.page.get_by_label("Time", exact=True).fill(typed)
@@ -114,7 +100,7 @@ def test_file_is_recovered_from_an_earlier_time(site: Site, console: Console) ->
 
 def test_quota_is_set_shown_and_enforced(site: Site, console: Console) -> None:
     site.start_with({"work/a": bytes(range(256)) * 4096, "work/b": b""})
-    console.page.goto(f"{site.url}#usage/")
+    console.page.goto(f"{site.link}#usage/")
     expect(console.row("work")).to_contain_text("1.0 MiB")
     console.follow("work")
     console.click("Set quota")
@@ -131,7 +117,7 @@ def test_quota_is_set_shown_and_enforced(site: Site, console: Console) -> None:
 
 def test_history_is_not_offered_if_disabled(site: Site, console: Console) -> None:
     site.start_with({"file": b""}, "--no-history")
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.click("Delete file")
     expect(console.dialog).to_contain_text("cannot be undone")
     expect(console.page.get_by_text("Snapshots")).to_have_count(0)
@@ -142,7 +128,7 @@ def test_trash_buttons_act_on_their_own_row(site: Site, console: Console) -> Non
     for data in [b"1", b"22", b"333"]:
         site.write("report", data)
         site.request("DELETE", "files/report")
-    console.page.goto(site.url)
+    console.page.goto(site.link)
     console.follow("Trash")
     console.click("Delete permanently", console.row("/report").nth(1))
     console.submit("Delete permanently")

@@ -18,7 +18,7 @@ from support import until
 
 def test_single_server_and_its_outage(site: Site, console: Console) -> None:
     site.start()
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     expect(console.card("Free space")).to_contain_text("iB")
     expect(console.card("Health")).to_contain_text("All checks pass")
     expect(console.card("Requests")).to_contain_text(re.compile(r"HTTP [\d.]+/s"))
@@ -31,7 +31,7 @@ def test_single_server_and_its_outage(site: Site, console: Console) -> None:
 def test_frozen_server_does_not_pass_the_checks(site: Site, console: Console) -> None:
     site.start()
     console.page.clock.install()
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     expect(console.card("Health")).to_contain_text("All checks pass")
     site.server.send_signal(signal.SIGSTOP)
     console.page.clock.fast_forward(10_000)
@@ -40,9 +40,9 @@ def test_frozen_server_does_not_pass_the_checks(site: Site, console: Console) ->
 
 def test_killed_store_is_shown_with_a_remedy(site: Site, console: Console) -> None:
     site.env["DFS_TEST_TIMERS"] = "repair=1s,session=2s"
-    site.start("--role=name", "--num-file-servers=2", "--replicas=2")
+    site.start_open("--role=name", "--num-file-servers=2", "--replicas=2")
     (address, process), _ = site.start_store(), site.start_store()
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     expect(console.card("File stores")).to_contain_text("2 of 2 up")
     process.kill()
     problem = console.card("Health").get_by_role("alert").filter(has_text=address).first
@@ -53,26 +53,26 @@ def test_killed_store_is_shown_with_a_remedy(site: Site, console: Console) -> No
 
 def test_dead_store_is_down_before_its_registration_expires(site: Site, console: Console) -> None:
     site.env["DFS_TEST_TIMERS"] = "session=600s"
-    site.start("--role=name", "--num-file-servers=2", "--replicas=2")
+    site.start_open("--role=name", "--num-file-servers=2", "--replicas=2")
     (address, process), _ = site.start_store(), site.start_store()
     until("both stores have registered", lambda: len(site.json("stores")["stores"]) == 2)
     # The health check contacts the stores in order to verify replicas.
     site.write("file", random.randbytes(256 << 10))
     process.kill()
     process.wait()
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     expect(console.card("File stores")).to_contain_text("1 of 2 up")
     expect(console.row(address)).to_contain_text("down")
 
 
 def test_replication_shows_its_progress(site: Site, console: Console) -> None:
     site.env["DFS_TEST_TIMERS"] = "repair=1s,session=2s"
-    site.start("--role=name", "--num-file-servers=2", "--replicas=2")
+    site.start_open("--role=name", "--num-file-servers=2", "--replicas=2")
     (_, process), _ = site.start_store(), site.start_store()
     until("both stores have registered", lambda: len(site.json("stores")["stores"]) == 2)
     site.write("file", random.randbytes(256 << 10))
     process.kill()
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     stores = console.card("File stores")
     expect(stores).to_contain_text("1 replica to create")
     progress = stores.get_by_role("progressbar", name="Replication")
@@ -84,13 +84,13 @@ def test_replication_shows_its_progress(site: Site, console: Console) -> None:
 
 def test_rebalancing_shows_its_progress(site: Site, console: Console) -> None:
     # At this rate, the rebalancing outlasts the test.
-    site.start("--role=name", "--num-file-servers=1", "--replicas=1", "--rebalance-rate=64K")
+    site.start_open("--role=name", "--num-file-servers=1", "--replicas=1", "--rebalance-rate=64K")
     site.start_store()
     until("the store has registered", lambda: site.json("stores")["stores"])
     for number in range(24):
         site.write(f"file{number}", random.randbytes(1 << 20))
     address, _ = site.start_store()
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     stores = console.card("File stores")
     expect(stores).to_contain_text(re.compile(r"[KM]iB moved, about [\d.]+ MiB left"))
     expect(stores.get_by_role("progressbar", name="Rebalancing")).to_be_visible()
@@ -99,7 +99,7 @@ def test_rebalancing_shows_its_progress(site: Site, console: Console) -> None:
 
 @pytest.mark.skipif(not Path("/dev/fuse").exists(), reason="needs /dev/fuse")
 def test_client_is_shown_with_its_lease_and_locks(site: Site, console: Console) -> None:
-    site.start_with({"database": b"", "report": b""})
+    site.start_with({"database": b"", "report": b""}, "--http-user=root", secured=False)
     mount = site.mount()
     site.request("PUT", f"locks/{site.json('stat/report')['inode']}?client=job&mode=w")
     inode = site.json("stat/database")["inode"]
@@ -107,7 +107,7 @@ def test_client_is_shown_with_its_lease_and_locks(site: Site, console: Console) 
         file.write(b"data")
         fcntl.lockf(file, fcntl.LOCK_EX, 100, 10)
         until("the server has both locks", lambda: len(site.json("locks")) == 2)
-        console.page.goto(f"{site.url}#server")
+        console.page.goto(f"{site.link}#server")
         client = re.compile(re.escape(str(mount)))
         expected: dict[str, list[str | re.Pattern[str]]] = {
             "Clients": [client, "active", re.compile(r"\d+")],
@@ -129,10 +129,10 @@ def test_client_is_shown_with_its_lease_and_locks(site: Site, console: Console) 
 
 def test_charts_and_ages_follow_the_real_server(site: Site, console: Console) -> None:
     local = site.directory / "local"
-    site.start()
+    site.start_open()
     site.dfs("scrub")
     site.dfs("backup", site.directory / "backup")
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     pending = {
         "Throughput": r"Read [\d.]+ [KM]iB/sWrite [\d.]+ [KM]iB/s",
         "Latency": r"Median [\d.]+ .?s95th percentile [\d.]+ .?s",
@@ -176,7 +176,7 @@ def test_charts_show_the_change_between_scrapes(site: Site, console: Console) ->
 
     site.start()
     console.page.route("**/metrics", metrics)
-    console.page.goto(f"{site.url}#server")
+    console.page.goto(f"{site.link}#server")
     expect(console.card("Latency")).to_contain_text("Median 2 ms95th percentile 2.9 ms")
     expect(console.card("Throughput")).to_contain_text(re.compile(r"Read 0 B/sWrite [\d.]+ MiB/s"))
     expect(console.card("Requests")).to_contain_text("Clients no data")

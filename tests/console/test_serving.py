@@ -22,12 +22,13 @@ def test_server_embeds_every_asset(site: Site, console: Console) -> None:
 def test_console_works_behind_the_documented_proxy(site: Site, console: Console) -> None:
     port = free_port()
     url = f"https://localhost:{port}/dfs"
-    site.start(f"--http-public-url={url}", secured=True)
+    site.start(f"--http-public-url={url}")
     site.start_nginx(port)
     requests: list[str] = []
     console.page.on("request", lambda request: requests.append(request.url))
-    console.page.goto(f"{url}/?token={site.token}")
+    console.page.goto(site.link)
     console.expect_text("This directory is empty")
+    console.new_window(site.new_link("--as=daemon")).expect_user("daemon")
 
     # nginx decodes the path and encodes it again.
     name = "a #?%41+;ü"
@@ -47,7 +48,8 @@ def test_console_works_behind_the_documented_proxy(site: Site, console: Console)
     console.click("Sign out")
     console.page.get_by_label("Token or console link").fill(site.token)
     console.click("Sign in")
-    console.expect_text("Acting as root")
+    console.expect_user("root")
+    assert all(cookie["path"].startswith("/dfs") for cookie in console.page.context.cookies())
     assert [request for request in requests if not request.startswith(f"{url}/")] == []
 
     site.server.kill()

@@ -14,19 +14,20 @@ import { messageOf } from "./lib/format.js";
 import { notify } from "./lib/notices.js";
 import { normalize } from "./lib/paths.js";
 import { banner, button } from "./lib/widgets.js";
-import { membersView } from "./members.js";
+import { bindToToken, isBound, resume } from "./lib/window.js";
+import { membersView } from "./members/members.js";
 import { overviewView } from "./overview/overview.js";
 import { checkLink, signInView } from "./sign-in.js";
 
 /** @import { Context, Identity } from "./types.js" */
 
-/** @type {Map<string, {view: (context: Context) => HTMLElement, adminOnly?: boolean}>} */
+/** @type {Map<string, {view: (context: Context) => HTMLElement, needs?: "admin" | "history"}>} */
 const ROUTES = new Map([
-  ["trash", { view: trashView }],
-  ["snapshots", { view: snapshotsView }],
+  ["trash", { view: trashView, needs: "history" }],
+  ["snapshots", { view: snapshotsView, needs: "history" }],
   ["usage", { view: usageView }],
-  ["server", { view: overviewView, adminOnly: true }],
-  ["members", { view: membersView, adminOnly: true }],
+  ["server", { view: overviewView, needs: "admin" }],
+  ["members", { view: membersView, needs: "admin" }],
 ]);
 
 /** @type {Identity | null} */
@@ -47,18 +48,26 @@ function render() {
   }
   const [name, ...path] = location.hash.slice(1).split("/");
   const route = ROUTES.get(name);
-  const isAllowed = route && (identity.admin || !route.adminOnly);
+  const isAllowed = route && (!route.needs || identity[route.needs]);
   const view = isAllowed ? route.view : browserView;
   const directory = normalize(path.join("/"));
-  fill(landmark("header"), ...headerContent(identity, isAllowed && route.adminOnly ? name : "/"));
+  const section = isAllowed && route.needs === "admin" ? name : "/";
+  fill(landmark("header"), ...headerContent(identity, section));
   fill(landmark("view"), view({ identity, directory, signal: viewLifetime.signal }));
   landmark("view").focus({ preventScroll: true });
   scrollTo(0, 0);
 }
 
+/** @returns {Promise<void>} */
 async function identify() {
   try {
-    identity = await get("auth");
+    /** @type {Identity} */
+    const found = await get("auth");
+    if (found.secured && !isBound()) {
+      await bindToToken();
+      return identify();
+    }
+    identity = found;
   } catch (error) {
     if (!hasStatus(error, 401)) {
       fill(landmark("view"), banner("error", messageOf(error), button("Try again", identify)));
@@ -70,8 +79,9 @@ async function identify() {
 
 async function start() {
   signInReason = await checkLink();
+  resume(signInReason !== null);
   await identify();
-  // The browser may still be signed in as a different user than that of the link.
+  // The window may still be signed in with its previous link.
   if (identity && signInReason) notify("error", signInReason);
 }
 

@@ -1,23 +1,22 @@
 // The form that exchanges a token for a session cookie.
 
 import { logo } from "./header.js";
-import { hasStatus, request } from "./lib/api.js";
+import { hasStatus } from "./lib/api.js";
 import { fill, h } from "./lib/dom.js";
-import { messageOf } from "./lib/format.js";
-import { banner, field, withCode } from "./lib/widgets.js";
+import { messageOf, printable } from "./lib/format.js";
+import { banner, button, field, withCode } from "./lib/widgets.js";
+import { bindToToken, isBound, root } from "./lib/window.js";
+
+/** @import { Identity } from "./types.js" */
 
 const HELP =
   "Ask your administrator for a console link. On the server, `dfs-server token --admin` prints " +
   "an administrator's link.";
 
-/**
- * Has the server store a token in the session cookie.
- * @param {string} token
- */
+/** @param {string} token */
 async function signIn(token) {
   if (!/^[!-~]+$/.test(token)) throw new Error("This is not a token or a console link.");
-  const headers = { Authorization: `Bearer ${token}` };
-  await request("v1/auth/session", { method: "POST", headers });
+  await bindToToken(token);
 }
 
 /**
@@ -63,5 +62,21 @@ export function signInView(onSignedIn, reason) {
       fill(failure, banner("error", withCode(messageOf(error))));
     }
   };
+  if (isBound()) offerLatestLink(form, onSignedIn);
   return form;
+}
+
+/**
+ * Offers the browser's latest link, for example at an address that a colleague has sent.
+ * @param {HTMLElement} form
+ * @param {() => void} onSignedIn
+ */
+async function offerLatestLink(form, onSignedIn) {
+  /** @type {Identity | null} */
+  const latest = await fetch(`${root}v1/auth`)
+    .then((reply) => (reply.ok ? reply.json() : null))
+    .catch(() => null);
+  if (!latest?.name) return;
+  const label = `Continue as ${printable(latest.user)}`;
+  form.lastElementChild?.before(button(label, () => bindToToken().then(onSignedIn)));
 }

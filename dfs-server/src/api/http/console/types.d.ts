@@ -19,6 +19,7 @@ export interface Identity {
   /** Overrides file permissions, as root does. An administrator may lack this. */
   privileged: boolean;
   read_only: boolean;
+  /** False if the server has no history, or the link shows only present files. */
   history: boolean;
 }
 
@@ -34,6 +35,11 @@ export interface FileNode extends Located {
   mtime?: string;
   etag?: string;
   target?: string;
+  uid?: number;
+  gid?: number;
+  /** Null, like every name of an account, if the server has none. */
+  user?: string | null;
+  group?: string | null;
 }
 
 /** A row of a listing, with precomputed keys for sorting and searching. */
@@ -62,13 +68,25 @@ export interface TrashEntry extends Located {
   kind: string;
   time: string;
   remover: number;
+  remover_name: string | null;
+  owner: number;
+  owner_name: string | null;
   bytes: number;
   entries: number;
+}
+
+/** What a purge would delete. */
+export interface Purge {
+  entries: number;
+  bytes: number;
+  owners: { uid: number; user: string | null; entries: number; bytes: number }[];
 }
 
 export interface Snapshot extends Located {
   name: string;
   time: string;
+  creator: number;
+  creator_name: string | null;
   scheduled: boolean;
   removed: boolean;
   expires: string | null;
@@ -84,8 +102,11 @@ export interface RestoreResult {
   skipped_paths: string[];
   undo_snapshot: string | null;
   left_in_trash: number;
+  /** A part of `skipped`. */
+  left_of_others: number;
   purged: number;
   without_owner: number;
+  without_permissions: number;
 }
 
 export interface Usage extends Located {
@@ -99,6 +120,7 @@ export interface Quota {
   path: string | null;
   url_path: string | null;
   id: number | null;
+  name: string | null;
   used_bytes: number;
   used_inodes: number;
   bytes: number | null;
@@ -182,7 +204,10 @@ export interface Lock {
 export interface Member {
   name: string;
   user: string;
+  /** The server's name for `user`; null for a trusted machine or a server. */
+  account: string | null;
   path: string;
+  history: boolean;
   root: boolean;
   read_only: boolean;
   admin: boolean;

@@ -16,6 +16,7 @@ import {
   splitSnapshot,
 } from "../lib/paths.js";
 import { field, progressBar, textInput } from "../lib/widgets.js";
+import { describeDeletion } from "./deletion.js";
 import { restoreFromSnapshot } from "./restore.js";
 import { showVersions } from "./versions.js";
 
@@ -171,11 +172,13 @@ function move(directory, entries) {
   const destination = textInput({ required: true });
   return batchDialog(entries, {
     verb: "Move",
-    content: field(
-      "Destination directory",
-      destination,
-      "A path such as /archive/2026, a subdirectory, or .. for the parent.",
-    ),
+    content: [
+      field(
+        "Destination directory",
+        destination,
+        "A path such as /archive/2026, a subdirectory, or .. for the parent.",
+      ),
+    ],
     apply: (from) => {
       const to = join(resolve(directory, destination.value), baseName(from));
       return send("POST", "move", { from, to, noreplace: true });
@@ -191,14 +194,10 @@ function remove(entries, hasHistory) {
   const directories = new Set(
     entries.filter((entry) => entry.isDirectory).map((entry) => entry.node.url_path),
   );
-  const scope = directories.size > 0 ? "Directories are deleted with all their contents. " : "";
-  const recovery = hasHistory
-    ? "The Trash tab shows what can be restored."
-    : "This cannot be undone.";
   return batchDialog(entries, {
     verb: "Delete",
     danger: true,
-    content: h("p", {}, scope + recovery),
+    content: describeDeletion(withoutDescendants(entries), hasHistory),
     apply: (path) => send("DELETE", `files${path}?recursive=${directories.has(path)}`),
   });
 }
@@ -209,7 +208,7 @@ function remove(entries, hasHistory) {
  * @param {Entry[]} entries
  * @param {object} options
  * @param {string} options.verb
- * @param {HTMLElement} options.content
+ * @param {HTMLElement[]} options.content
  * @param {boolean} [options.danger]
  * @param {(path: string) => Promise<unknown>} options.apply
  */
@@ -219,7 +218,7 @@ function batchDialog(entries, { verb, content, danger, apply }) {
   let done = 0;
   return formDialog({
     title: `${verb} ${describe(entries)}`,
-    content: [content, progress],
+    content: [...content, progress],
     submit: verb,
     danger,
     action: async () => {

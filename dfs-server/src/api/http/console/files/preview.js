@@ -3,7 +3,7 @@
 import { request } from "../lib/api.js";
 import { openDialog } from "../lib/dialogs.js";
 import { h } from "../lib/dom.js";
-import { bytes, printable, quoted, time } from "../lib/format.js";
+import { bytes, ownership, printable, quoted, time } from "../lib/format.js";
 import { panel } from "../lib/panel.js";
 import { banner, button } from "../lib/widgets.js";
 
@@ -36,7 +36,8 @@ export function showPreview(entry, commands) {
         { icon, kind },
       ),
     );
-  const facts = h("span", "muted facts", `${bytes(entry.size)} · ${time(entry.node.mtime)}`);
+  const details = [bytes(entry.size), time(entry.node.mtime), ownership(entry.node)];
+  const facts = h("span", "muted facts", details.filter(Boolean).join(" · "));
   element.append(
     h("div", "preview", previewOf(entry.node, signal)),
     h("footer", {}, facts, ...buttons),

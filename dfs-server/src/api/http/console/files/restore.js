@@ -46,9 +46,11 @@ export function restoreDialog(path, source, effect) {
  */
 export function restoreFromSnapshot(path, snapshot, isDirectory) {
   const state = `returns to its state of ${quoted(snapshotLabel(snapshot))}`;
+  const name = quoted(decode(path));
   const effect = isDirectory
-    ? `The directory ${state}. Everything that was added since is removed.`
-    : `The file ${state}.`;
+    ? `The directory ${name} ${state}, with everything below it. What any user has changed since ` +
+      "is reverted, and what was added is removed. A snapshot of the current state is taken first."
+    : `The file ${name} ${state}. That replaces its current contents.`;
   return restoreDialog(path, { snapshot }, effect);
 }
 
@@ -64,15 +66,33 @@ const copyName = (name) => (name ? name.replace(/(?<=.)(\.[^.]+)?$/, " (restored
  */
 function report(path, result) {
   const { removed, skipped, skipped_paths, undo_snapshot, left_in_trash } = result;
-  const { purged, without_owner } = result;
+  const { left_of_others, purged, without_owner, without_permissions } = result;
   const name = quoted(decode(path));
   const details = [];
   if (removed > 0) details.push(`Removed: ${count(removed, "item")}.`);
-  if (left_in_trash > 0) details.push(`Still in the trash: ${count(left_in_trash, "item")}.`);
+  if (left_of_others > 0) {
+    details.push(
+      `Still in the trash: ${count(left_of_others, "item")} of other users. Their owners, the ` +
+        "user who deleted them or an administrator can restore them.",
+    );
+  }
+  if (left_in_trash > 0) {
+    details.push(`Still in the trash: ${count(left_in_trash, "item")} from an earlier deletion.`);
+  }
   if (purged > 0) details.push(`Deleted permanently, not restored: ${count(purged, "item")}.`);
   if (without_owner > 0) details.push(`Now owned by you: ${count(without_owner, "item")}.`);
+  if (without_permissions > 0) {
+    details.push(
+      `Without their former group or permissions: ${count(without_permissions, "item")}.`,
+    );
+  }
   if (undo_snapshot) details.push(`The snapshot ${quoted(undo_snapshot)} has the previous state.`);
-  if (skipped === 0) return notify("ok", `Restored ${name}`, details);
+  const unnamed = skipped - left_of_others - skipped_paths.length;
+  if (unnamed > 0) details.push(`Skipped, and not listed here: ${count(unnamed, "item")}.`);
   details.push(...skipped_paths.map((skippedPath) => `Skipped: ${printable(skippedPath)}`));
-  notify("warning", `Restored ${name} without ${count(skipped, "item")}`, details);
+  const missing = skipped + purged;
+  const differing = left_in_trash + without_owner + without_permissions;
+  if (missing > 0) notify("warning", `Restored ${name} without ${count(missing, "item")}`, details);
+  // A success disappears by itself, so it must not be the only report of what differs.
+  else notify(differing > 0 ? "info" : "ok", `Restored ${name}`, details);
 }

@@ -3,7 +3,7 @@
 import { get, send } from "../lib/api.js";
 import { formDialog } from "../lib/dialogs.js";
 import { h } from "../lib/dom.js";
-import { printable, quoted, time } from "../lib/format.js";
+import { accountName, printable, quoted, time } from "../lib/format.js";
 import { panel } from "../lib/panel.js";
 import { encode, inSnapshot } from "../lib/paths.js";
 import { badge, button, card, dataTable, field, iconButton, textInput } from "../lib/widgets.js";
@@ -21,6 +21,9 @@ const SHORTCUTS = [
   ["An hour ago", HOUR_MS],
   ["Yesterday", 24 * HOUR_MS],
 ];
+
+/** @param {Snapshot} snapshot */
+const creatorOf = ({ creator_name, creator }) => accountName(creator_name, creator);
 
 /** @param {Context} context */
 export function snapshotsView(context) {
@@ -66,6 +69,7 @@ export function snapshotsView(context) {
           { title: "Name", cell: nameCell },
           { title: "Directory", className: "optional muted", cell: ({ path }) => printable(path) },
           { title: "Taken", className: "muted", cell: (snapshot) => time(snapshot.time) },
+          { title: "Taken by", className: "optional muted", cell: creatorOf },
           {
             title: "Expires",
             className: "optional muted",
@@ -139,10 +143,17 @@ function create(directory) {
 }
 
 /** @param {Snapshot} snapshot */
-function remove({ url_path: path, name }) {
+function remove(snapshot) {
+  const { url_path: path, name } = snapshot;
+  const subject =
+    `This deletes the snapshot of ${quoted(snapshot.path)} and everything below it that ` +
+    `${creatorOf(snapshot)} took on ${time(snapshot.time)}.`;
   return formDialog({
     title: `Delete the snapshot ${quoted(name)}?`,
-    content: [h("p", {}, "The current files do not change. This cannot be undone.")],
+    content: [
+      h("p", {}, subject),
+      h("p", {}, "The current files do not change. This cannot be undone."),
+    ],
     submit: "Delete",
     danger: true,
     action: () => send("DELETE", `snapshots${path}?name=${encode(name)}`),

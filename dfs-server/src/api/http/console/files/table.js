@@ -1,7 +1,7 @@
 // The file table: one page of rows, with sorting controls, selection and keyboard navigation.
 
 import { h, reconcile } from "../lib/dom.js";
-import { bytes, number, printable, time } from "../lib/format.js";
+import { bytes, number, ownership, printable, time } from "../lib/format.js";
 import { icon } from "../lib/icons.js";
 import { iconButton } from "../lib/widgets.js";
 import { isImage } from "./preview.js";
@@ -63,6 +63,7 @@ export class FileTable {
           {},
           h("th", "select", this.#selectAll),
           ...this.#titles,
+          h("th", "owner", "Owner"),
           h("td", "shortcuts optional"),
         ),
       ),
@@ -198,6 +199,7 @@ export class FileTable {
       h("td", "name", link),
       h("td", "size numeric muted", node.kind === "file" && bytes(entry.size)),
       h("td", "time optional muted", time(node.mtime)),
+      h("td", "owner muted", ownership(node)),
       h("td", "shortcuts optional", ...shortcuts),
     );
     row.addEventListener("focusin", () => (this.#cursor = this.#entries.indexOf(entry)));

@@ -3,7 +3,16 @@
 import { get, hasStatus, putFile, send } from "../lib/api.js";
 import { formDialog } from "../lib/dialogs.js";
 import { h, landmark } from "../lib/dom.js";
-import { bytes, count, messageOf, number, printable, quoted, time } from "../lib/format.js";
+import {
+  accountName,
+  bytes,
+  count,
+  messageOf,
+  number,
+  printable,
+  quoted,
+  time,
+} from "../lib/format.js";
 import { notify } from "../lib/notices.js";
 import { decode, parent, resolve } from "../lib/paths.js";
 import { banner, button, checkbox, field, progressBar } from "../lib/widgets.js";
@@ -142,12 +151,22 @@ class Upload {
    */
   async #ask(existing, file) {
     const forAll = checkbox();
+    const owner = accountName(existing.user, existing.uid);
     const replace = await formDialog({
       title: `Replace ${quoted(existing.path)}?`,
       content: [
-        h("p", {}, `Existing file: ${bytes(existing.size ?? 0)}, ${time(existing.mtime)}`),
+        h(
+          "p",
+          {},
+          `Existing file of ${owner}: ${bytes(existing.size ?? 0)}, ${time(existing.mtime)}`,
+        ),
         h("p", {}, `New file: ${bytes(file.size)}, ${time(file.lastModified)}`),
-        this.#totalFiles > 1 && field("Do the same for all other files", forAll),
+        this.#totalFiles > 1 &&
+          field(
+            "Do the same for all other files",
+            forAll,
+            "Among those of this upload, whoever owns the existing file.",
+          ),
       ],
       submit: "Replace",
       cancel: "Skip",

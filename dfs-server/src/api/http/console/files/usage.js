@@ -3,7 +3,16 @@
 import { get, pages, send } from "../lib/api.js";
 import { formDialog } from "../lib/dialogs.js";
 import { h } from "../lib/dom.js";
-import { bytes, capitalized, count, number, parseBytes, printable, quoted } from "../lib/format.js";
+import {
+  accountName,
+  bytes,
+  capitalized,
+  count,
+  number,
+  parseBytes,
+  printable,
+  quoted,
+} from "../lib/format.js";
 import { icon } from "../lib/icons.js";
 import { panel } from "../lib/panel.js";
 import {
@@ -64,9 +73,9 @@ async function loadUsage(directory, signal) {
 
 /**
  * @param {string} route
- * @param {AbortSignal} signal
+ * @param {AbortSignal} [signal]
  */
-async function allEntries(route, signal) {
+export async function allEntries(route, signal) {
   const entries = [];
   for await (const page of pages(route, {}, signal)) entries.push(...page.entries);
   return entries;
@@ -76,7 +85,7 @@ async function allEntries(route, signal) {
  * @param {Usage[]} entries
  * @param {"bytes" | "files"} key
  */
-const total = (entries, key) => entries.reduce((sum, entry) => sum + entry[key], 0);
+export const total = (entries, key) => entries.reduce((sum, entry) => sum + entry[key], 0);
 
 /** @param {Usage[]} entries */
 function usageSummary(entries) {
@@ -124,10 +133,10 @@ function usageTable(entries) {
 /** @param {Quota[]} quotas */
 function quotaTable(quotas) {
   /** @param {Quota} quota */
-  const subject = ({ kind, path, url_path, id }) =>
+  const subject = ({ kind, path, url_path, id, name }) =>
     url_path
       ? h("a", { href: `#usage${url_path}` }, printable(path ?? ""))
-      : `${capitalized(kind)} ${id ?? ""}`;
+      : `${capitalized(kind)} ${accountName(name, id ?? undefined)}`;
   return dataTable(
     quotas,
     [

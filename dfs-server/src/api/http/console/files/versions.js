@@ -2,8 +2,9 @@
 
 import { get } from "../lib/api.js";
 import { openDialog } from "../lib/dialogs.js";
-import { bytes, printable, quoted, time } from "../lib/format.js";
+import { bytes, ownership, printable, quoted, time } from "../lib/format.js";
 import { panel } from "../lib/panel.js";
+import { decode } from "../lib/paths.js";
 import { badge, button, dataTable } from "../lib/widgets.js";
 import { displayName } from "./frame.js";
 import { restoreDialog } from "./restore.js";
@@ -20,7 +21,7 @@ export function showVersions(path, mayRestore, onRestored) {
 
   /** @param {Version} version */
   async function restore({ id, mtime }) {
-    const effect = `The version of ${time(mtime)} replaces the current contents.`;
+    const effect = `The version of ${time(mtime)} replaces the current contents of ${quoted(decode(path))}.`;
     if (!(await restoreDialog(path, { version: id }, effect))) return;
     close();
     onRestored();
@@ -41,6 +42,7 @@ export function showVersions(path, mayRestore, onRestored) {
         [
           { title: "Modified", cell: ({ mtime }) => time(mtime) },
           { title: "Size", className: "numeric", cell: ({ size }) => bytes(size ?? 0) },
+          { title: "Owner", className: "optional muted", cell: ownership },
           { title: "Source", className: "optional muted", cell: ({ source }) => printable(source) },
           { title: "", className: "row-buttons", cell: action },
         ],

@@ -87,7 +87,7 @@ export async function send(method, route, body) {
  * Reads all pages of a paginated route.
  * @param {string} route
  * @param {Record<string, string>} query
- * @param {AbortSignal} signal
+ * @param {AbortSignal} [signal]
  */
 export async function* pages(route, query, signal) {
   const parameters = new URLSearchParams(query);

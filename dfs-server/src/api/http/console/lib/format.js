@@ -3,6 +3,7 @@
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 const NUMBER = new Intl.NumberFormat("en");
 const ROUNDED = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const LIST = new Intl.ListFormat("en-GB");
 const TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /** @type {[string, number][]} */
@@ -28,6 +29,20 @@ export function printable(text) {
 
 /** @param {string} name */
 export const quoted = (name) => `“${printable(name)}”`;
+
+/**
+ * The name that the server has for a user or a group, or else its number.
+ * @param {string | null | undefined} name
+ * @param {number | undefined} id
+ */
+export const accountName = (name, id) => printable(name ?? `${id ?? ""}`);
+
+/** @param {{user?: string | null, uid?: number, group?: string | null, gid?: number}} node */
+export const ownership = ({ user, uid, group, gid }) =>
+  uid === undefined ? "" : `${accountName(user, uid)}:${accountName(group, gid)}`;
+
+/** @param {string[]} items */
+export const enumeration = (items) => LIST.format(items);
 
 /** @param {number} value */
 export const number = (value) => NUMBER.format(value);

@@ -8,6 +8,8 @@ import { icon } from "./icons.js";
 /** @import { IconName } from "./icons.js" */
 /** @typedef {"ok" | "info" | "warning" | "error"} Tone */
 
+const BULLETS_MAX = 10;
+
 /**
  * @param {string} label
  * @param {() => unknown} onclick
@@ -136,8 +138,34 @@ export function dataTable(rows, columns, { empty, pageSize = 100 }) {
  * @param {string} [hint]
  */
 export function field(label, input, hint) {
-  if (input.type === "checkbox") return h("label", "check", input, label);
-  return h("div", "field", h("label", {}, label, input), hint && h("small", {}, hint));
+  const note = hint && h("small", {}, hint);
+  if (!["checkbox", "radio"].includes(input.type)) {
+    return h("div", "field", h("label", {}, label, input), note);
+  }
+  const choice = h("label", "check", input, label);
+  return note ? h("div", "choice", choice, note) : choice;
+}
+
+/**
+ * Shows or hides the field of an input. A hidden input is disabled, so that it is not validated.
+ * @param {HTMLElement} element
+ * @param {boolean} isShown
+ */
+export function showField(element, isShown) {
+  element.hidden = !isShown;
+  for (const input of element.querySelectorAll("input")) input.disabled = !isShown;
+}
+
+/**
+ * A list of what an action affects. Of a long one, it shows the start.
+ * @template Item
+ * @param {Item[]} items
+ * @param {(item: Item) => Child} describe
+ */
+export function bulletList(items, describe) {
+  const rows = items.slice(0, BULLETS_MAX).map((item) => h("li", {}, describe(item)));
+  const omitted = items.length - rows.length;
+  return h("ul", "bullets", ...rows, omitted > 0 && h("li", {}, `… and ${number(omitted)} more`));
 }
 
 /** @param {Partial<HTMLInputElement>} [properties] */
