@@ -28,15 +28,28 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// The tokens in the cookies of a request.
-pub fn all(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+fn all(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let pairs = all.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.filter(|(name, _)| *name == COOKIE).map(|(_, value)| value)
 }
 
 /// The cookie's name with this value. A valid token is a valid header value.
-pub fn pair(value: &str) -> Option<HeaderValue> {
+fn pair(value: &str) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("{COOKIE}={value}")).ok()
+}
+
+/// Strips the window from the path of a request, and drops the cookies of other windows.
+pub fn enter_window(mut request: Request) -> Request {
+    let Some((path, uri)) = window::split(request.uri()) else { return request };
+    let (own, others): (Vec<_>, Vec<_>) =
+        all(request.headers()).partition(|token| window::path_of(Some(token)) == path);
+    let (own, is_superseded) = (own.first().and_then(|own| pair(own)), !others.is_empty());
+    request.headers_mut().remove(header::COOKIE);
+    request.headers_mut().extend(own.map(|own| (header::COOKIE, own)));
+    request.extensions_mut().insert(Window { path, is_superseded });
+    *request.uri_mut() = uri;
+    request
 }
 
 /// Moves a valid token from a link into the cookie. A browser is sent to the token's window first.

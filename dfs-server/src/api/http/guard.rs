@@ -37,7 +37,7 @@ pub struct Guard {
 
 /// Checks, authenticates and dispatches a request.
 pub async fn watch(State(guard): State<Guard>, request: Request, next: Next) -> Response {
-    let request = super::window::enter(request);
+    let request = super::cookie::enter_window(request);
     let op = match *request.method() {
         Method::GET => "http.get",
         Method::HEAD => "http.head",

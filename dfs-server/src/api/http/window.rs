@@ -4,9 +4,7 @@
 //! all routes exist again and only the token whose hash is `ID` counts. Its relative URLs, reloads
 //! and new tabs stay there. The ID is not a credential.
 
-use super::cookie;
-use axum::extract::Request;
-use axum::http::{Uri, header};
+use axum::http::Uri;
 use dfs_core::hex;
 use dfs_tls::digest;
 
@@ -31,21 +29,8 @@ pub fn path_of(token: Option<&str>) -> String {
     format!("window/{}", token.map_or_else(|| WITHOUT_TOKEN.into(), id))
 }
 
-/// Strips the window from the path of a request, and drops the cookies of other windows.
-pub fn enter(mut request: Request) -> Request {
-    let Some((path, uri)) = split(request.uri()) else { return request };
-    let (own, others): (Vec<_>, Vec<_>) =
-        cookie::all(request.headers()).partition(|token| path_of(Some(token)) == path);
-    let (own, is_superseded) = (own.first().and_then(|own| cookie::pair(own)), !others.is_empty());
-    request.headers_mut().remove(header::COOKIE);
-    request.headers_mut().extend(own.map(|own| (header::COOKIE, own)));
-    request.extensions_mut().insert(Window { path, is_superseded });
-    *request.uri_mut() = uri;
-    request
-}
-
 /// Splits `/window/ID/REST` into `window/ID` and `/REST`.
-fn split(uri: &Uri) -> Option<(String, Uri)> {
+pub fn split(uri: &Uri) -> Option<(String, Uri)> {
     let below = uri.path_and_query()?.as_str().strip_prefix("/window/")?;
     let (id, rest) = below.split_at(below.find('/')?);
     // The ID becomes part of a cookie's attributes.
