@@ -249,6 +249,7 @@ replies!(
     UserXattrsRep,
     HistoryRep,
     WhoAmIRep,
+    AccountsRep,
     CertificateRep,
     TicketRep,
     IntroduceRep,

@@ -56,6 +56,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/metadata/table.rs",
             "crates/nameserver/src/nameserver/committer/accounts.rs",
             "crates/nameserver/src/nameserver/committer/homes.rs",
+            "crates/nameserver/src/paths/accounts.rs",
             "crates/nameserver/src/nameserver/state/authors.rs",
             "crates/nameserver/src/nameserver/views.rs",
             "crates/storage/src/metadata/cached/cache.rs",

@@ -1,4 +1,8 @@
 //! Text files as editors save them: with or without a byte order mark (BOM), with any line ending.
+//! Also the escaping of text for terminals.
+
+use std::borrow::Cow;
+use std::fmt::Write;
 
 /// The byte order mark in UTF-8.
 pub const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
@@ -22,6 +26,39 @@ pub fn normalize(bytes: &[u8]) -> Vec<u8> {
         text.push(b'\n');
         rest = rest[end..].strip_prefix(b"\r\n").unwrap_or(&rest[end + 1..]);
     }
+}
+
+/// Replaces control characters, bidirectional marks and invalid UTF-8 with C escapes (`\n`,
+/// `\033`), so that a name cannot control a terminal.
+#[doc(hidden)]
+pub fn escape(name: &[u8]) -> Cow<'_, str> {
+    if let Some(plain) = str::from_utf8(name).ok().filter(|text| !text.chars().any(is_harmful)) {
+        return Cow::Borrowed(plain);
+    }
+    let mut safe = String::with_capacity(name.len() + 8);
+    let octal = |safe: &mut String, bytes: &[u8]| {
+        for byte in bytes {
+            write!(safe, "\\{byte:03o}").expect("writing to a string cannot fail");
+        }
+    };
+    for chunk in name.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                '\n' => safe.push_str("\\n"),
+                '\t' => safe.push_str("\\t"),
+                '\r' => safe.push_str("\\r"),
+                c if is_harmful(c) => octal(&mut safe, c.encode_utf8(&mut [0; 4]).as_bytes()),
+                c => safe.push(c),
+            }
+        }
+        octal(&mut safe, chunk.invalid());
+    }
+    Cow::Owned(safe)
+}
+
+fn is_harmful(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Like [`normalize`], with U+FFFD for bytes that are not UTF-8.

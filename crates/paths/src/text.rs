@@ -2,7 +2,6 @@
 
 use dfs_core::time::Timestamp;
 use std::borrow::Cow;
-use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
@@ -10,38 +9,12 @@ use std::time::Duration;
 /// Escapes a name so that it cannot control the terminal. Control characters, bidirectional marks
 /// and invalid UTF-8 become C escapes (`\n`, `\033`).
 pub fn safe(name: &[u8]) -> Cow<'_, str> {
-    if let Some(plain) = str::from_utf8(name).ok().filter(|text| !text.chars().any(is_harmful)) {
-        return Cow::Borrowed(plain);
-    }
-    let mut safe = String::with_capacity(name.len() + 8);
-    let octal = |safe: &mut String, bytes: &[u8]| {
-        for byte in bytes {
-            write!(safe, "\\{byte:03o}").expect("writing to a string cannot fail");
-        }
-    };
-    for chunk in name.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\n' => safe.push_str("\\n"),
-                '\t' => safe.push_str("\\t"),
-                '\r' => safe.push_str("\\r"),
-                c if is_harmful(c) => octal(&mut safe, c.encode_utf8(&mut [0; 4]).as_bytes()),
-                c => safe.push(c),
-            }
-        }
-        octal(&mut safe, chunk.invalid());
-    }
-    Cow::Owned(safe)
+    dfs_core::text::escape(name)
 }
 
 /// Escapes a local path, as [`safe`] does.
 pub fn shown(path: &Path) -> Cow<'_, str> {
     safe(path.as_os_str().as_bytes())
-}
-
-fn is_harmful(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
 pub use dfs_core::size::format as size;

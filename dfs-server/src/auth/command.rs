@@ -2,6 +2,7 @@
 //! `token`, `revoke` and `readmit`. They work on the data directory, also while the server runs.
 
 mod arguments;
+mod compat;
 
 use super::authority::CertificateAuthority;
 use super::failover::{self, Access};
@@ -9,6 +10,7 @@ use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, enrollment, invitation,
 use super::{missing_path, now, owner, tokens};
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
+use dfs_core::text::escape;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin};
@@ -17,7 +19,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-pub use arguments::{Arguments, allow_hyphens, usage_error};
+pub(crate) use arguments::Syntax;
+pub use arguments::{allow_hyphens, usage_error};
+#[doc(hidden)]
+pub use compat::Arguments;
 
 /// The text of `dfs-server --help`.
 #[deprecated = "use `cli::HELP`"]
@@ -57,17 +62,19 @@ enum Action {
         name: Option<String>,
         rights: Rights,
         days: u32,
+        history: bool,
     },
     Revoke {
         name: String,
     },
+    RevokeUser(String),
     Readmit(Vec<String>),
 }
 
 impl Command {
     /// Parses the arguments after the program name, if they begin with one of these commands.
     pub fn parse(args: &[std::ffi::OsString]) -> Option<Result<Command, String>> {
-        Some(Arguments::parse(args)?.and_then(Arguments::into_command))
+        Some(Syntax::parse(args)?.and_then(Syntax::into_command))
     }
 
     /// Executes the command and returns its output.
@@ -104,11 +111,12 @@ impl Command {
                 let directory = self.directory()?;
                 Ok(format!("{}{}\n", link(&directory)?, tokens::of_operator(&directory)?))
             }
-            Action::UserToken { name, rights, days } => {
+            Action::UserToken { name, rights, days, history } => {
                 let directory = self.directory()?;
                 let link = link(&directory)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
-                let token = tokens::create(&self.access()?.members, &name, rights.clone(), *days);
+                let access = self.access()?;
+                let token = tokens::create(&access.members, &name, rights.clone(), *days, *history);
                 Ok(format!("{link}{}\n", audited("token", &directory, &name, token)?))
             }
             Action::Revoke { name } => {
@@ -118,8 +126,40 @@ impl Command {
                 failover::wait_for_single_server(&self.data, &directory);
                 Ok(String::new())
             }
+            Action::RevokeUser(user) => self.revoke_user(user),
             Action::Readmit(names) => self.readmit(names),
         }
+    }
+
+    fn revoke_user(&self, user: &str) -> Result<String> {
+        let directory = self.directory()?;
+        let done = self.access()?.members.revoke_user(user)?;
+        failover::wait_for_single_server(&self.data, &directory);
+        let (audit, by) = audit_of(&directory);
+        let done = done.audited(&audit, &by)?;
+        Ok(match &done.revoked[..] {
+            [] => format!("{} has no machine, invitation or link\n", escape(done.user.as_bytes())),
+            names => names.iter().map(|name| format!("revoked {name}\n")).collect(),
+        })
+    }
+
+    /// Names the access that a revocation has left.
+    fn remaining_access(&self) -> Result<Option<String>> {
+        let members = Members::new(&self.directory()?);
+        Ok(match &self.act {
+            Action::Revoke { name } => members.remaining_after(name)?.map(|(user, names)| {
+                let (user, names) = (escape(user.as_bytes()), names.join(", "));
+                format!(
+                    "{user} still has access through: {names}; \
+                     `dfs-server revoke --user {user}` revokes all"
+                )
+            }),
+            _ => Some(members.hosts()?.join(", ")).filter(|hosts| !hosts.is_empty()).map(|hosts| {
+                format!(
+                    "these hosts can act as any user, so disable the account there too: {hosts}"
+                )
+            }),
+        })
     }
 
     /// Readmits these members. Without names, lists the suspended ones.
@@ -137,8 +177,14 @@ impl Command {
         Ok(String::new())
     }
 
-    /// What to print on stderr after it has succeeded: suspended members, or a problem with `--path`.
+    /// What to print on stderr after it has succeeded: remaining access, suspended members, or a
+    /// problem with `--path`.
     pub fn warning(&self) -> Option<String> {
+        if let Action::Revoke { .. } | Action::RevokeUser(_) = self.act {
+            let unknown =
+                |error: FsError| format!("cannot list the remaining access: {}", error.message);
+            return self.remaining_access().unwrap_or_else(|error| Some(unknown(error)));
+        }
         if self.act == Action::Clients || self.act == Action::Readmit(Vec::new()) {
             let names = Members::new(&self.directory().ok()?).suspended().ok()?;
             let text = "an earlier release has revoked them, or their files were lost";
@@ -156,7 +202,7 @@ impl Command {
         match self.directory().and_then(|directory| owner::is_directory(&directory, path)) {
             Ok(exists) => (!exists).then(|| missing_path(path)),
             Err(error) => {
-                let path = String::from_utf8_lossy(path);
+                let path = escape(path);
                 Some(format!("cannot check whether '{path}' exists: {}", error.message))
             }
         }
@@ -251,10 +297,16 @@ fn secure(path: &Path) -> Result<String> {
 
 /// Appends to the server's audit log. The server itself sees only the result of a command.
 fn audited<T>(event: &'static str, directory: &Path, name: &str, done: Result<T>) -> Result<T> {
+    let (audit, by) = audit_of(directory);
+    audit.outcome(event, &by, done, |_| name.into())
+}
+
+/// The server's audit log, and the name of this process in it.
+fn audit_of(directory: &Path) -> (Audit, String) {
     let audit = Audit::at(recorded(directory, AUDIT).unwrap_or_default().into());
     // The outcome reports a file that cannot be written.
     let _ = audit.create_for_owner_of(directory);
-    audit.outcome(event, &format!("uid:{}", disk::own_user()), done, |_| name.into())
+    (audit, format!("uid:{}", disk::own_user()))
 }
 
 /// A setting that the server has recorded in the security directory.
@@ -271,12 +323,13 @@ fn listed(members: &Members) -> Result<String> {
             _ if *store => "file store".to_owned(),
             ("", false) => "host".to_owned(),
             ("", true) => "host with root".to_owned(),
-            (user, _) => format!("user {user}"),
+            (user, _) => format!("user {}", escape(user.as_bytes())),
         }];
         if !path.is_empty() {
-            words.push(format!("only {}", String::from_utf8_lossy(path)));
+            words.push(format!("only {}", escape(path)));
         }
         words.extend(read_only.then(|| "read-only".to_owned()));
+        words.extend(member.present_only.then(|| "no history".to_owned()));
         words.extend(admin.then(|| "admin".to_owned()));
         let left = match member.until().saturating_sub(now()) {
             0 => "ended".to_owned(),
@@ -329,6 +382,15 @@ mod tests {
     }
 
     #[test]
+    fn regression_member_list_escapes_control_characters() {
+        let temp = tempfile::tempdir().unwrap();
+        let data = temp.path().to_str().unwrap();
+        run(&["secure", "--data", data]).unwrap();
+        run(&["invite", "a", "--path", "/a\x1b[31m\nb", "--data", data]).unwrap();
+        assert!(run(&["clients", "--data", data]).unwrap().contains(r"only /a\033[31m\nb "));
+    }
+
+    #[test]
     fn readmit_changes_nothing_if_a_name_is_wrong() {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path().to_str().unwrap();
@@ -363,6 +425,10 @@ mod tests {
             (&["token", "--as", "", "--data", "/d"], "--as is empty"),
             (&["token", "--path", "/a", "--data", "/d"], "add --as USER"),
             (&["invite", "a", "--home", "/a", "--data", "/d"], "--as"),
+            (&["token", "--history", "--data", "/d"], "add --as USER"),
+            (&["revoke", "--user", "", "--data", "/d"], "--user is empty"),
+            (&["revoke", "a", "--user", "b", "--data", "/d"], "cannot be used with"),
+            (&["revoke", "--data", "/d"], "<NAME>"),
             (&["clients", "a", "--data", "/d"], "unexpected argument"),
             (&["revoke", "a", "--admin", "--data", "/d"], "unexpected argument '--admin'"),
         ] {

@@ -130,6 +130,19 @@ impl Security {
     /// Creates a user's token on behalf of the administrator `by`, and audits that. Fails with
     /// `Invalid` unless `rights` are those of one user. An empty name becomes a random one.
     pub fn create_token(&self, by: &str, name: &str, rights: Rights, days: u32) -> Result<String> {
+        self.create_link(by, name, rights, days, false)
+    }
+
+    /// Like [`create_token`](Security::create_token). With `history`, a confined read-only token
+    /// also shows earlier files.
+    pub(crate) fn create_link(
+        &self,
+        by: &str,
+        name: &str,
+        rights: Rights,
+        days: u32,
+        history: bool,
+    ) -> Result<String> {
         let name = if name.is_empty() { tokens::random_name()? } else { name.into() };
         let invalid = |text| Err(FsError::new(Code::Invalid, text));
         let created = if rights.user.is_empty() {
@@ -137,7 +150,7 @@ impl Security {
         } else if rights.admin || rights.root || rights.store {
             invalid("a token cannot be combined with 'admin', 'root' or 'store'")
         } else {
-            tokens::create(&self.members, &name, rights, days)
+            tokens::create(&self.members, &name, rights, days, history)
         };
         self.audit.outcome("token", by, created, |_| name)
     }
@@ -150,6 +163,11 @@ impl Security {
 
     /// The caller that a user's token stands for. Waits for the disk. Fails with `NotPermitted`.
     pub fn user_of_token(&self, token: &str) -> Result<HttpUser> {
+        Ok(self.verify_token(token)?.0)
+    }
+
+    /// Like [`user_of_token`](Security::user_of_token), and whether it shows only present files.
+    pub(crate) fn verify_token(&self, token: &str) -> Result<(HttpUser, bool)> {
         let refused = |text: &str| FsError::new(Code::NotPermitted, text);
         let member = match self.members.get(token.rsplit_once('.').unwrap_or_default().0) {
             Ok(member) if member.has_token(&digest(token.as_bytes())) => member,
@@ -161,6 +179,6 @@ impl Security {
         }
         let (speaker, reach) = self.trust_and_scope(&member.rights)?;
         let who = speaker.admit(machine::user(&member.rights.user)?, reach);
-        Ok(HttpUser { name: member.name, who, admin: member.rights.admin })
+        Ok((HttpUser { name: member.name, who, admin: member.rights.admin }, member.present_only))
     }
 }

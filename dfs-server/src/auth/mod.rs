@@ -52,6 +52,7 @@ use authority::{CertificateAuthority, Kind};
 use connections::MemberCache;
 use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::name::Name;
+use dfs_core::text::escape;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::SECURED_MARKER;
@@ -242,6 +243,13 @@ impl Security {
         Ok(())
     }
 
+    /// Revokes all members of a user, and closes their connections.
+    pub(crate) fn revoke_user(&self, by: &str, user: &str) -> Result<members::UserRevocation> {
+        let done = self.members.revoke_user(user)?;
+        self.reload_members();
+        done.audited(&self.audit, by)
+    }
+
     /// The permissions of a member's connection with this certificate. Fails with `NotPermitted`.
     fn admit(&self, member: Member, pin: &Pin) -> Result<AuthenticatedMember> {
         let text = || format!("the certificate of {} has expired", member.name);
@@ -335,7 +343,7 @@ fn path_of(rights: &Rights) -> Result<Vec<Name>> {
 }
 
 fn missing_path(path: &[u8]) -> String {
-    let path = String::from_utf8_lossy(path);
+    let path = escape(path);
     format!("the directory '{path}' does not exist; access is refused until it is created")
 }
 
@@ -343,7 +351,7 @@ fn missing_path(path: &[u8]) -> String {
 fn check(rights: &Rights) -> Result<()> {
     let invalid = |text: String| Err(FsError::new(Code::Invalid, text));
     if let Err(error) = path_of(rights) {
-        let path = String::from_utf8_lossy(&rights.path);
+        let path = escape(&rights.path);
         return invalid(format!("--path '{path}' is not a plain path: {}", error.message));
     }
     if rights.admin && !rights.path.is_empty() {

@@ -2,7 +2,7 @@
 //! NAME is a member that stores its SHA-256, so that it is listed, replicated and revoked like any
 //! other member.
 
-use super::{Members, check, now, random};
+use super::{Member, Members, check, now, random};
 use crate::storage::datadir;
 use dfs_core::{Result, hex};
 use dfs_proto::v1::Rights;
@@ -33,12 +33,22 @@ pub fn random_name() -> Result<String> {
     Ok(format!("token-{}", hex::encode(&random::<4>()?)))
 }
 
-/// Creates a token with the rights of one user. `days` 0 is the default.
-pub fn create(members: &Members, name: &str, rights: Rights, days: u32) -> Result<String> {
+/// Creates a token with the rights of one user. `days` 0 is the default. One that is confined and
+/// read-only shows only present files, unless it gets `history`.
+pub fn create(
+    members: &Members,
+    name: &str,
+    rights: Rights,
+    days: u32,
+    history: bool,
+) -> Result<String> {
     check(&rights)?;
     let token = format!("{name}.{}", Pin(random()?));
     let days = if days == 0 { DAYS } else { days };
     let until = now().saturating_add(u64::from(days) * 24 * 3600);
-    members.add_token(&digest(token.as_bytes()), name, rights, until)?;
+    let present_only = rights.read_only && !rights.path.is_empty() && !history;
+    let mut member = Member::of_token(&digest(token.as_bytes()), name, rights, until);
+    member.present_only = present_only;
+    members.add(member)?;
     Ok(token)
 }

@@ -110,8 +110,8 @@ fn accept(request: &Request, problems: &[String]) -> Result<()> {
 }
 
 fn listed(problems: &[String]) -> String {
-    let mut text: String =
-        problems.iter().take(LISTED_MAX).flat_map(|problem| ["\n  ", problem]).collect();
+    let line = |problem: &String| format!("\n  {}", dfs_core::text::escape(problem.as_bytes()));
+    let mut text: String = problems.iter().take(LISTED_MAX).map(line).collect();
     if problems.len() > LISTED_MAX {
         text += &format!("\n  and {} more", problems.len() - LISTED_MAX);
     }

@@ -6,16 +6,9 @@
 
 use super::{Paths, Place, User};
 use crate::nameserver::resolve::{self, Context};
-use crate::storage::disk;
+use crate::storage::disk::AccountKey;
 use dfs_core::{FsError, Result};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-use tokio::time::timeout;
-
-/// The user database may be remote, so an error waits at most this long for names.
-const NAMES_WITHIN: Duration = Duration::from_secs(1);
-/// Concurrent queries of the user database. Further errors keep their numbers.
-pub(super) const NAME_QUERIES_MAX: usize = 8;
 
 impl Paths {
     /// Rewrites the error of a request for `places`.
@@ -53,9 +46,10 @@ impl Paths {
             None
         });
         let paths = self.paths_of(user, places, inos);
-        let users = self.names_of(uids).await;
+        let key = |uid: u64| uid.try_into().ok().map(AccountKey::Uid);
+        let users = self.account_names(uids.into_iter().filter_map(key).collect()).await;
         let message = rewrite(&error.message, |noun, number| match noun {
-            "user" => Some(format!("user {} ({number})", users.get(&number)?)),
+            "user" => Some(format!("user {} ({number})", users.get(&key(number)?)?)),
             "directory" => Some(format!("directory {}", paths.get(&number)?)),
             _ => Some(paths.get(&number)?.to_string()),
         });
@@ -87,24 +81,6 @@ impl Paths {
             }
         }
         paths
-    }
-
-    /// The name of a user, or the uid as text if the server's host does not know it.
-    pub async fn user_name(&self, uid: u32) -> String {
-        let mut names = self.names_of(BTreeSet::from([uid.into()])).await;
-        names.pop_first().map_or_else(|| uid.to_string(), |(_, name)| name)
-    }
-
-    /// The names of those users that the server's host knows.
-    async fn names_of(&self, uids: BTreeSet<u64>) -> BTreeMap<u64, String> {
-        let permit = (!uids.is_empty()).then(|| self.name_queries.clone().try_acquire_owned());
-        let Some(Ok(permit)) = permit else { return BTreeMap::new() };
-        let query = self.server.spawn_blocking(async move {
-            let _permit = permit;
-            let named = |uid: u64| Some((uid, disk::user_name(uid.try_into().ok()?)?));
-            uids.into_iter().filter_map(named).collect()
-        });
-        timeout(NAMES_WITHIN, query).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 }
 

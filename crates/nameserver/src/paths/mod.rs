@@ -5,6 +5,7 @@
 //! operations, so it obeys the same permissions, leases and invalidations as a mount. Timed locks
 //! are the only state that this module keeps between calls.
 
+mod accounts;
 mod callbacks;
 mod change;
 mod conditional;
@@ -32,6 +33,8 @@ pub use digests::Digests;
 pub use fetch::RECHECK_EVERY;
 pub use fetch::{Fetched, HeldVersion};
 pub use history::{Listed, Purged, RestoreSource, Restored, TrashedName, Version};
+#[doc(hidden)]
+pub use history::{PurgePreview, RestoreReport};
 pub use list::{Filter, Page, Step};
 pub use names::paths_to;
 pub use quotas::{EntryUsage, ListedQuota};
@@ -54,16 +57,16 @@ pub use {
 pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
 
 use crate::nameserver::NameServer;
-use crate::nameserver::op::UMASKED;
 use crate::nameserver::resolve::{self, no_directory};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::access::Credentials;
-use dfs_core::attr::{Attr, Kind};
+use dfs_core::attr::{Attr, Kind, NewMode};
+use dfs_core::history::SNAPSHOTS_DIR;
+use dfs_core::history::view::is_old;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 use timed_locks::Locks;
-use tokio::sync::Semaphore;
 
 /// The caller of a path API operation.
 #[derive(Clone, Debug)]
@@ -83,9 +86,9 @@ pub const FILE_MODE: u32 = 0o644;
 pub const DIR_MODE: u32 = 0o755;
 /// The same modes, except that a default ACL takes their place.
 #[doc(hidden)]
-pub const ANY_FILE_MODE: u32 = UMASKED | 0o666;
+pub const ANY_FILE_MODE: u32 = NewMode { mode: 0o666, umask: 0o022 }.pack();
 #[doc(hidden)]
-pub const ANY_DIR_MODE: u32 = UMASKED | 0o777;
+pub const ANY_DIR_MODE: u32 = NewMode { mode: 0o777, umask: 0o022 }.pack();
 
 /// Changes in one transaction of a restore.
 const RESTORE_STEP: usize = 5000;
@@ -96,8 +99,9 @@ pub struct Paths {
     server: Arc<NameServer>,
     locks: Arc<Locks>,
     digest_cache: Arc<digests::Cache>,
-    /// Bounds the queries for user names in error messages.
-    name_queries: Arc<Semaphore>,
+    accounts: Arc<accounts::AccountCache>,
+    /// Old trees do not exist for the caller, and requests about history are refused.
+    present_only: bool,
     /// The caller is the server itself.
     own: bool,
     /// Changes in one transaction of a restore.
@@ -109,9 +113,9 @@ impl Paths {
     /// The path API of this server. Clones share the table of timed locks.
     pub fn new(server: Arc<NameServer>) -> Paths {
         let locks = Arc::new(Locks::new(server.leader_epoch));
-        let name_queries = Arc::new(Semaphore::new(errors::NAME_QUERIES_MAX));
+        let (accounts, own, present_only) = (Arc::default(), false, false);
         let (digest_cache, restores, restore_step) = (Arc::default(), Arc::default(), RESTORE_STEP);
-        Paths { server, locks, digest_cache, name_queries, own: false, restore_step, restores }
+        Paths { server, locks, digest_cache, accounts, present_only, own, restore_step, restores }
     }
 
     /// The path API for the server's own use, without root squash.
@@ -124,6 +128,24 @@ impl Paths {
     #[must_use]
     pub fn with_restore_step(self, restore_step: usize) -> Paths {
         Paths { restore_step, ..self }
+    }
+
+    /// The same API without any access to history. It is meant for read-only callers, because a
+    /// transaction can copy an old inode by number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn present_only(self) -> Paths {
+        Paths { present_only: true, ..self }
+    }
+
+    /// Whether history is enabled, and available through this API.
+    #[doc(hidden)]
+    pub fn has_history(&self) -> bool {
+        !self.present_only && self.server.catalog.settings().is_ok()
+    }
+
+    fn hides(&self, ino: Ino) -> bool {
+        self.present_only && is_old(ino)
     }
 
     /// The underlying name server.
@@ -161,12 +183,35 @@ impl Paths {
 
     /// The current attributes of an inode that the caller is known to have access to.
     async fn reread(&self, session: &EphemeralSession, ino: Ino) -> Result<Attr> {
+        if self.hides(ino) {
+            return Err(not_found());
+        }
         let found = session
             .retry(|caller| async move { self.server.reader.attributes(&caller, ino).await });
         Ok(found.await.map_err(stale_is_missing)?.0)
     }
 
     async fn lookup_path(&self, session: &EphemeralSession, path: &[Name]) -> Result<Option<Attr>> {
+        // The walk must not begin: its errors would reveal old names.
+        if self.present_only && Box::pin(self.enters_history(session, path)).await? {
+            return Ok(None);
+        }
+        self.walk_path(session, path).await
+    }
+
+    /// Whether a path leads through a `.snapshots` that is not a real entry.
+    async fn enters_history(&self, session: &EphemeralSession, path: &[Name]) -> Result<bool> {
+        for (at, name) in path.iter().enumerate() {
+            if name.as_bytes() == SNAPSHOTS_DIR.as_bytes()
+                && self.walk_path(session, &path[..=at]).await?.is_some_and(|dir| is_old(dir.ino))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn walk_path(&self, session: &EphemeralSession, path: &[Name]) -> Result<Option<Attr>> {
         session
             .retry(|caller| async move {
                 let root = caller.who.reach.root;
@@ -195,7 +240,8 @@ impl Paths {
         name: &Name,
     ) -> Result<Option<Attr>> {
         let reader = &self.server.reader;
-        Ok(session.retry(|caller| async move { reader.lookup(&caller, dir, name).await }).await?.0)
+        let found = session.retry(|caller| async move { reader.lookup(&caller, dir, name).await });
+        Ok(found.await?.0.filter(|attr| !self.hides(attr.ino)))
     }
 
     /// A page of a directory, with attributes.

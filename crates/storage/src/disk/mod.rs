@@ -65,7 +65,53 @@ pub fn own_user() -> u32 {
 /// The name of a user in this host's user database. May block on the network.
 #[doc(hidden)]
 pub fn user_name(uid: u32) -> Option<String> {
-    Some(nix::unistd::User::from_uid(uid.into()).ok()??.name)
+    Some(account(&AccountKey::Uid(uid))?.name)
+}
+
+/// Selects a user or a group.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum AccountKey {
+    Uid(u32),
+    Gid(u32),
+    UserName(String),
+    GroupName(String),
+}
+
+/// A user or a group of this host.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct HostAccount {
+    pub id: u32,
+    pub name: String,
+    /// The primary group of a user, or the group itself.
+    pub gid: u32,
+    /// The users that have this group as a supplementary one.
+    pub members: Vec<String>,
+}
+
+/// Looks an account up in this host's user database. May block on the network.
+#[doc(hidden)]
+pub fn account(key: &AccountKey) -> Option<HostAccount> {
+    use nix::unistd::{Group, User};
+    let user = |User { uid, gid, name, .. }| HostAccount {
+        id: uid.into(),
+        name,
+        gid: gid.into(),
+        members: Vec::new(),
+    };
+    let group = |Group { gid, name, mem, .. }| HostAccount {
+        id: gid.into(),
+        name,
+        gid: gid.into(),
+        members: mem,
+    };
+    match key {
+        AccountKey::Uid(uid) => User::from_uid((*uid).into()).ok()?.map(user),
+        AccountKey::Gid(gid) => Group::from_gid((*gid).into()).ok()?.map(group),
+        AccountKey::UserName(name) => User::from_name(name).ok()?.map(user),
+        AccountKey::GroupName(name) => Group::from_name(name).ok()?.map(group),
+    }
 }
 
 /// The space of a local file system (statvfs(3)).

@@ -1,14 +1,18 @@
-//! The `Auth` service: certificates, invitations and membership.
+//! The `Auth` service: certificates, invitations, membership and the names of accounts.
 
 use super::{Answer, NOBODY, Services};
 use crate::auth::{self, IssuedCertificate, Member, Security, timestamp};
 use crate::coordination::Key;
+use crate::storage::disk::AccountKey;
 use dfs_core::source::ZOOKEEPER;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::convert::{credentials_to, time_to};
 use dfs_proto::v1::auth_server::Auth;
 use dfs_proto::v1::{self, *};
 use tonic::Request;
+
+/// The entries of each list in a request for accounts.
+const ACCOUNTS_MAX: usize = 1024;
 
 impl Services {
     /// With failover: the address of ZooKeeper, and those of the name servers.
@@ -17,6 +21,30 @@ impl Services {
         let (Some(oracle), Some(sharing)) = (oracle, &self.sharing) else { return Ok(Vec::new()) };
         let name_servers = Box::pin(sharing.cluster.oracle().stores(Key::NameServers)).await?;
         Ok([format!("{ZOOKEEPER}{oracle}")].into_iter().chain(name_servers).collect())
+    }
+
+    async fn find_accounts(&self, req: AccountsReq) -> Result<AccountsRep> {
+        let AccountsReq { user, uids, gids, user_names, group_names, file_ids } = req;
+        let lens = [uids.len(), gids.len(), user_names.len(), group_names.len(), file_ids.len()];
+        let fits = lens.iter().all(|len| *len <= ACCOUNTS_MAX);
+        require!(fits, ArgumentsTooLong, "a request has at most {ACCOUNTS_MAX} accounts of a kind");
+        let keys = (uids.into_iter().map(AccountKey::Uid))
+            .chain(gids.into_iter().map(AccountKey::Gid))
+            .chain(user_names.into_iter().map(AccountKey::UserName))
+            .chain(group_names.into_iter().map(AccountKey::GroupName));
+        let (user, files) = (self.user(user), Vec::from_iter(file_ids.into_iter().map(Ino)));
+        let personal = !self.peer.rights().user.is_empty();
+        let mut reply = AccountsRep { personal, ..AccountsRep::default() };
+        for (key, account) in self.paths.find_accounts(&user, keys.collect(), &files).await? {
+            let (list, name) = match key {
+                AccountKey::Uid(_) => (&mut reply.users, account.name.clone()),
+                AccountKey::Gid(_) => (&mut reply.groups, account.name.clone()),
+                AccountKey::UserName(name) => (&mut reply.users, name),
+                AccountKey::GroupName(name) => (&mut reply.groups, name),
+            };
+            list.push(AccountName { id: account.id, name });
+        }
+        Ok(reply)
     }
 
     async fn ask<T: Send + 'static>(
@@ -60,6 +88,10 @@ impl Auth for Services {
             Ok(WhoAmIRep { fail: None, name, rights, until })
         })
         .await
+    }
+
+    async fn accounts(&self, req: Request<AccountsReq>) -> Answer<AccountsRep> {
+        self.answer("accounts", NOBODY, Box::pin(self.find_accounts(req.into_inner()))).await
     }
 
     async fn join(&self, req: Request<JoinReq>) -> Answer<CertificateRep> {

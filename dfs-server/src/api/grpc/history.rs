@@ -142,17 +142,21 @@ impl Services {
         };
         let (place, to) =
             (place_from(req.place)?, req.to.map(|to| place_from(Some(to))).transpose()?);
-        let done = self.paths.restore_to_end(self.user(req.user), (place, to), source).await?;
+        let report =
+            self.paths.restore_and_report(self.user(req.user), (place, to), source).await?;
+        let (skipped, done) = (report.skipped(), report.done);
         Ok(RestoreRep {
             fail: None,
             restored: done.restored,
             removed: done.removed,
             undo_snapshot: done.undo_snapshot.unwrap_or_default(),
-            skipped: done.skipped.len() as u64,
+            skipped,
             skipped_paths: done.skipped.into_iter().take(SKIPPED_MAX).map(Into::into).collect(),
             left_in_trash: done.left_in_trash,
             purged: done.purged,
             without_owner: done.without_owner,
+            left_of_others: report.left_of_others,
+            without_permissions: report.without_permissions,
         })
     }
 }

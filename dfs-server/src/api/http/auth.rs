@@ -29,7 +29,8 @@ const FOR_OPERATORS: [&str; 7] = [
     "/metrics",
 ];
 /// Path prefixes with the same restriction.
-const ALL_FOR_OPERATORS: [&str; 3] = ["/v1/auth/members/", "/v1/stores/", "/v1/copies"];
+const ALL_FOR_OPERATORS: [&str; 4] =
+    ["/v1/auth/members/", "/v1/auth/users/", "/v1/stores/", "/v1/copies"];
 
 /// Authenticates a request. A user's request is dispatched to `routes` with that user's
 /// permissions.
@@ -59,16 +60,20 @@ pub async fn admit(http: &Http, routes: &Router<Http>, request: Request, next: N
         },
     };
     match user {
-        _ if linked.is_some() => cookie::redirect(http, &token),
+        _ if linked.is_some() => cookie::redirect(http, &token, &request),
         None => caller::explain_denial(http, next.run(request).await).await,
-        Some(user) => {
-            as_user(&Http { token: Some(token), ..http.clone() }, routes, user, request).await
+        Some((user, present_only)) => {
+            let mut http = Http { token: Some(token), ..http.clone() };
+            if present_only {
+                http.paths = http.paths.present_only();
+            }
+            as_user(&http, routes, user, request).await
         }
     }
 }
 
-async fn user_of_token(http: &Http, token: Arc<str>) -> dfs_core::Result<HttpUser> {
-    auth::ask(http.security.as_ref(), move |security| security.user_of_token(&token)).await
+async fn user_of_token(http: &Http, token: Arc<str>) -> dfs_core::Result<(HttpUser, bool)> {
+    auth::ask(http.security.as_ref(), move |security| security.verify_token(&token)).await
 }
 
 /// Fails if the user's token of a long request is no longer valid.
@@ -169,7 +174,7 @@ fn each_route_is_public_or_restricted_to_operators() {
             // The handler admits only administrators.
             "quotas/" => true,
             "sessions" | "leases" | "locks" | "auth/members" | "auth/members/" | "stores"
-            | "stores/" | "copies/" | "health" | "/metrics" => false,
+            | "auth/users/" | "stores/" | "copies/" | "health" | "/metrics" => false,
             _ => panic!("classify the new route {path} as public or operator-only"),
         };
         let may = |admin, read_only, method| {

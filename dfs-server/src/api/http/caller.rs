@@ -59,7 +59,7 @@ pub async fn describe(State(http): State<Http>, _: NoQuery) -> Answer {
         "admin": http.is_operator,
         "privileged": http.user.who.may(Privilege::Override),
         "read_only": http.user.who.reach.read_only,
-        "history": http.server.catalog.settings().is_ok(),
+        "history": http.paths.has_history(),
     })))
 }
 

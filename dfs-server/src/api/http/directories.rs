@@ -1,6 +1,7 @@
 //! Handlers for attributes, listings, directory creation and renames.
 
 use super::Http;
+use super::accounts::{OWNERS, add_names, named};
 use super::conditions::{Preconditions, etag};
 use super::document::document;
 use super::response::{Answer, HttpError, json_of, json_with};
@@ -50,7 +51,9 @@ pub fn node_with(path: &[u8], mut fields: Value) -> Value {
 /// Returns the attributes of a path.
 pub async fn stat(State(http): State<Http>, At(place): At, _: NoQuery) -> Answer {
     let attr = http.paths.stat(&http.user, &place).await?;
-    Ok(json_of(&node(&place.path(), Some(&attr))))
+    let mut found = [node(&place.path(), Some(&attr))];
+    add_names(&http, &mut found, &OWNERS).await;
+    Ok(json_of(&found[0]))
 }
 
 /// Lists one page of a directory, optionally recursively.
@@ -62,9 +65,10 @@ pub async fn list(State(http): State<Http>, At(place): At, query: Query) -> Answ
     let above = place.path();
     let whole = |path: &[u8]| below(&above, path);
     let entries = page.found.iter().map(|(path, attr)| node(&whole(path), attr.as_ref()));
+    let entries = named(&http, entries.collect(), &OWNERS).await;
     let closed = page.closed.iter().map(|path| node(&whole(path), None));
     Ok(json_of(&json!({
-        "entries": entries.collect::<Value>(),
+        "entries": entries,
         "closed": closed.collect::<Value>(),
         "after": (!page.next.is_empty()).then(|| token(&page.next)),
     })))

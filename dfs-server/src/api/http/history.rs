@@ -1,12 +1,14 @@
 //! Handlers for versions, the trash, snapshots and restores.
 
 use super::Http;
+use super::accounts::{NameField, OWNERS, USER, named};
 use super::directories::{DOCUMENT_MAX, node, node_with};
 use super::document::document;
 use super::response::{Answer, HttpError, json_of};
 use super::url::{self, At, NoQuery, Query};
 use crate::nameserver::old_paths::joined;
-use crate::paths::{Listed, RestoreSource, TrashedName, Version};
+use crate::paths::{Listed, PurgePreview, RestoreSource, TrashedName, Version};
+use crate::storage::disk::AccountKey;
 use crate::storage::metadata::records::{self, Point};
 use axum::body::Body;
 use axum::extract::State;
@@ -19,6 +21,9 @@ use serde_json::{Value, json};
 const TRASH_ENTRIES_MAX: usize = 10_000;
 /// Skipped paths that the response to a restore names.
 const SKIPPED_MAX: usize = 20;
+const TRASH_NAMES: [NameField; 2] =
+    [("remover", "remover_name", AccountKey::Uid), ("owner", "owner_name", AccountKey::Uid)];
+const CREATOR: NameField = ("creator", "creator_name", AccountKey::Uid);
 
 /// A stored time in RFC 3339; 0 means none.
 fn time(nanos: i64) -> Option<String> {
@@ -33,16 +38,31 @@ pub async fn versions(State(http): State<Http>, At(place): At, _: NoQuery) -> An
         (value["id"], value["source"]) = (id.into(), source.into());
         value
     };
-    Ok(json_of(&found.into_iter().map(version).collect()))
+    let versions = found.into_iter().map(version).collect();
+    Ok(json_of(&named(&http, versions, &OWNERS).await))
 }
 
 /// Lists the newest entries of the trash at and below a path, oldest first.
 pub async fn trash(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    let recursive = query.only(&["recursive"])?.flag("recursive")?;
-    let all = Box::pin(http.paths.trash(&http.user, &place, recursive)).await?;
+    let query = query.only(&["recursive", "id"])?;
+    let (recursive, id) = (query.flag("recursive")?, selected_entry(&query)?);
+    let listed = http.paths.trash_with_preview(&http.user, &place, recursive, id);
+    let (all, preview) = Box::pin(listed).await?;
     let omitted = all.len().saturating_sub(TRASH_ENTRIES_MAX);
-    let entries: Value = all.into_iter().skip(omitted).map(trash_entry).collect();
-    Ok(json_of(&json!({ "entries": entries, "omitted": omitted })))
+    let entries = all.into_iter().skip(omitted).map(trash_entry).collect();
+    let entries = named(&http, entries, &TRASH_NAMES).await;
+    let purge = purge_preview(&http, preview).await;
+    Ok(json_of(&json!({ "entries": entries, "omitted": omitted, "purge": purge })))
+}
+
+async fn purge_preview(http: &Http, preview: PurgePreview) -> Value {
+    let (mut owners, mut all_entries, mut all_bytes) = (Vec::new(), 0, 0_u64);
+    for (uid, (entries, bytes)) in preview {
+        owners.push(json!({ "uid": uid, "entries": entries, "bytes": bytes }));
+        (all_entries, all_bytes) = (all_entries + entries, all_bytes.saturating_add(bytes));
+    }
+    let owners = named(http, owners, &[USER]).await;
+    json!({ "entries": all_entries, "bytes": all_bytes, "owners": owners })
 }
 
 fn trash_entry(TrashedName { entry, bytes, entries }: TrashedName) -> Value {
@@ -51,6 +71,7 @@ fn trash_entry(TrashedName { entry, bytes, entries }: TrashedName) -> Value {
         "kind": entry.removal.inode_kind().name(),
         "time": time(entry.removal.time),
         "remover": entry.removal.remover,
+        "owner": entry.removal.owner,
         "bytes": bytes,
         "entries": entries,
     });
@@ -61,10 +82,13 @@ fn entry_id(text: &str) -> Answer<u64> {
     text.parse().map_err(|_| HttpError::invalid("'id' must be that of an entry of the trash"))
 }
 
+fn selected_entry(query: &Query) -> Answer<Option<u64>> {
+    query.all("id").next().is_some().then(|| entry_id(query.text("id")?)).transpose()
+}
+
 /// Deletes the entries of the trash at and below a path, or one of them.
 pub async fn purge(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    let query = query.only(&["id"])?;
-    let id = query.all("id").next().is_some().then(|| entry_id(query.text("id")?)).transpose()?;
+    let id = selected_entry(&query.only(&["id"])?)?;
     let done = Box::pin(http.paths.purge_entry(&http.user, &place, id)).await?;
     Ok(json_of(&json!({ "purged": done.purged })))
 }
@@ -72,7 +96,8 @@ pub async fn purge(State(http): State<Http>, At(place): At, query: Query) -> Ans
 /// Lists the snapshots of a path, of its ancestors, and the caller's own below it.
 pub async fn snapshots(State(http): State<Http>, At(place): At, _: NoQuery) -> Answer {
     let (found, _) = Box::pin(http.paths.snapshots((&http.user, http.is_admin()), &place)).await?;
-    Ok(json_of(&json!({ "snapshots": found.into_iter().map(snapshot).collect::<Value>() })))
+    let snapshots = named(&http, found.into_iter().map(snapshot).collect(), &[CREATOR]).await;
+    Ok(json_of(&json!({ "snapshots": snapshots })))
 }
 
 fn snapshot(Listed { path, is_removed, record }: Listed<Point>) -> Value {
@@ -141,17 +166,20 @@ pub async fn restore(State(http): State<Http>, _: NoQuery, body: Body) -> Answer
         }
     };
     let places = (url::place(&path)?, to.as_deref().map(url::place).transpose()?);
-    let done = http.paths.restore_to_end(http.user.clone(), places, source).await?;
+    let report = http.paths.restore_and_report(http.user.clone(), places, source).await?;
+    let done = &report.done;
     let skipped = done.skipped.iter().take(SKIPPED_MAX);
     let skipped: Value = skipped.map(|path| node(path, None)["path"].take()).collect();
     Ok(json_of(&json!({
         "restored": done.restored,
         "removed": done.removed,
-        "skipped": done.skipped.len(),
+        "skipped": report.skipped(),
         "skipped_paths": skipped,
         "undo_snapshot": done.undo_snapshot,
         "left_in_trash": done.left_in_trash,
         "purged": done.purged,
         "without_owner": done.without_owner,
+        "left_of_others": report.left_of_others,
+        "without_permissions": report.without_permissions,
     })))
 }

@@ -1,6 +1,7 @@
 //! `GET /v1/locks`: the locks of all files.
 
 use super::Http;
+use super::accounts::{USER, add_names};
 use super::response::{Answer, json_text};
 use super::url::Query;
 use crate::api::log_refusal;
@@ -47,8 +48,9 @@ impl Listing {
         let page =
             self.http.server.lock_list.list_locks(self.types, PageRequest::at(start)).await?;
         let (paths, mut text) = (self.paths(&page.entries).await, String::new());
-        for lock in &page.entries {
-            let mut entry = json::lock(lock);
+        let mut entries = Vec::from_iter(page.entries.iter().map(json::lock));
+        add_names(&self.http, &mut entries, &[USER]).await;
+        for (lock, mut entry) in page.entries.iter().zip(entries) {
             entry["path"] = paths.get(&lock.ino).cloned().into();
             text += std::mem::replace(&mut self.separator, ",");
             text += &entry.to_string();

@@ -1,6 +1,7 @@
 //! Locks that outlive a request: timed locks from a fetch for writing, and persistent locks by
 //! inode number.
 
+use super::accounts::{USER, named};
 use super::guard::is_same_origin;
 use super::response::{Answer, HttpError, json_of};
 use super::url::{NoQuery, Query};
@@ -96,7 +97,8 @@ pub async fn holders(State(http): State<Http>, uri: Uri, _: NoQuery) -> Answer {
             "count": count,
         })
     };
-    Ok(json_of(&holders.0.into_iter().map(holder).collect()))
+    let holders = holders.0.into_iter().map(holder).collect();
+    Ok(json_of(&named(&http, holders, &[USER]).await))
 }
 
 fn last(uri: &Uri) -> &str {

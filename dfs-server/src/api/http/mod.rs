@@ -5,6 +5,7 @@
 //! handler, which decodes it, makes one call into `paths` and encodes the result. Requests act as
 //! one configured user unless they carry a user's token or a Kerberos ticket.
 
+mod accounts;
 mod archive;
 mod auth;
 mod caller;
@@ -30,6 +31,7 @@ mod sessions;
 mod stores;
 mod transactions;
 mod url;
+mod window;
 
 pub use operators::metrics_router;
 pub use public_url::PublicUrl;
@@ -194,6 +196,7 @@ pub fn all_routes() -> impl Iterator<Item = (&'static str, MethodRouter<Http>)> 
         get(history::snapshots).post(history::create_snapshot).delete(history::delete_snapshot);
     routes().into_iter().chain([
         ("/v1/auth/session", post(cookie::sign_in).delete(cookie::sign_out)),
+        ("/v1/auth/users/{user}", delete(members::revoke_user)),
         ("/v1/health", get(operators::health_checks)),
         ("/v1/versions/{*path}", get(history::versions)),
         ("/v1/trash/{*path}", get(history::trash).delete(history::purge)),

@@ -1,11 +1,13 @@
 //! Handlers for usage and quotas.
 
 use super::Http;
+use super::accounts::add_names;
 use super::directories::{below, node_with};
 use super::document::document;
 use super::response::{Answer, json_of};
 use super::url::{At, NoQuery, Query};
 use crate::paths::{EntryUsage, ListedQuota};
+use crate::storage::disk::AccountKey;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -36,20 +38,31 @@ pub async fn usage(State(http): State<Http>, At(place): At, query: Query) -> Ans
 /// Lists all quotas for an administrator, and otherwise those that can apply to the caller.
 pub async fn list(State(http): State<Http>, _: NoQuery) -> Answer {
     let quotas = Box::pin(http.paths.quotas(&http.user, http.is_admin())).await?;
-    Ok(json_of(&quotas.into_iter().map(quota).collect()))
+    let mut quotas = Vec::from_iter(quotas.into_iter().map(quota));
+    add_names(
+        &http,
+        &mut quotas,
+        &[("uid", "name", AccountKey::Uid), ("gid", "name", AccountKey::Gid)],
+    )
+    .await;
+    Ok(json_of(&quotas.into()))
 }
 
 fn quota((account, path, quota): ListedQuota) -> Value {
-    let (kind, id) = match account {
-        Account::Directory(_) => ("directory", None),
-        Account::User(uid) => ("user", Some(uid)),
-        Account::Group(gid) => ("group", Some(gid)),
+    let (kind, uid, gid) = match account {
+        Account::Directory(_) => ("directory", None, None),
+        Account::User(uid) => ("user", Some(uid), None),
+        Account::Group(gid) => ("group", None, Some(gid)),
     };
+    let id = uid.or(gid);
     let fields = json!({
         "kind": kind,
         "path": null,
         "url_path": null,
         "id": id,
+        "uid": uid,
+        "gid": gid,
+        "name": null,
         "used_bytes": quota.usage.bytes.max(0),
         "used_inodes": quota.usage.inodes.max(0),
         "bytes": quota.limits.bytes,

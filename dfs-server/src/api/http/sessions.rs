@@ -1,5 +1,6 @@
 //! Change notifications as server-sent events, and the files that named clients have fetched.
 
+use super::accounts::{OWNERS, add_names};
 use super::caller::{self, client_name};
 use super::conditions::etag;
 use super::directories::{below, node};
@@ -30,6 +31,9 @@ const BEAT: Duration = Duration::from_secs(15);
 
 /// The member, and the name that it gives its client: users do not share their lists of files.
 type ClientKey = (Option<Arc<str>>, String);
+
+/// The name and the data of an event.
+type Event = (&'static str, Value);
 
 /// The state of named clients and event streams.
 pub struct Sessions {
@@ -76,11 +80,8 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
     let (update, mut begun) =
         (http.paths.watch_known(&user, http.sessions.of(&http, client))?, false);
     events(&http, update, move |update: Vec<Callback>| {
-        let mut text: String = update.iter().map(of_file).collect();
-        if !std::mem::replace(&mut begun, true) {
-            text += &event("ready", &json!({}));
-        }
-        text
+        let ready = (!std::mem::replace(&mut begun, true)).then(|| ("ready", json!({})));
+        update.iter().map(of_file).chain(ready).collect()
     })
 }
 
@@ -88,7 +89,7 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
 fn events<T: Send + 'static>(
     http: &Http,
     update: mpsc::Receiver<Result<T>>,
-    write: impl FnMut(T) -> String + Send + 'static,
+    write: impl FnMut(T) -> Vec<Event> + Send + 'static,
 ) -> Answer {
     let stream = http.sessions.streams.clone().try_acquire_owned().map_err(|_| {
         FsError::new(Code::Unavailable, format!("the limit of {STREAMS} change streams is reached"))
@@ -96,17 +97,22 @@ fn events<T: Send + 'static>(
     let state = (update, write, http.clone(), Some(stream));
     let body = unfold(state, async |(mut update, mut write, mut http, mut stream)| {
         stream.as_ref()?;
-        let mut text = tokio::select! {
-            update = timeout(BEAT, update.recv()) => match update {
-                Err(_) => ":\n\n".to_owned(),
-                Ok(None) => return None,
-                Ok(Some(Ok(update))) => write(update),
-                Ok(Some(Err(error))) => {
-                    stream = None;
-                    event("refused", &json!({"message": error.to_string()}))
-                }
-            },
+        let received = tokio::select! {
+            received = timeout(BEAT, update.recv()) => received,
             () = wait_stopped(&mut http.stopped) => return None,
+        };
+        let mut text = match received {
+            Err(_) => ":\n\n".to_owned(),
+            Ok(None) => return None,
+            Ok(Some(Ok(update))) => {
+                let (names, mut data): (Vec<_>, Vec<_>) = write(update).into_iter().unzip();
+                add_names(&http, &mut data, &OWNERS).await;
+                names.iter().zip(&data).map(|(name, data)| event(name, data)).collect()
+            }
+            Ok(Some(Err(error))) => {
+                stream = None;
+                event("refused", &json!({"message": error.to_string()}))
+            }
         };
         if let Err(error) = auth::recheck(&http).await {
             (text, stream) = (event("refused", &json!({"message": error.to_string()})), None);
@@ -124,28 +130,28 @@ fn event(name: &str, data: &Value) -> String {
 }
 
 /// The events for changes below a directory. The initial table yields only `ready`.
-fn of_table(above: &[u8], live: &mut bool, update: &WatchEvent) -> String {
+fn of_table(above: &[u8], live: &mut bool, update: &WatchEvent) -> Vec<Event> {
     *live &= !update.begins;
-    let mut text = String::new();
+    let mut events = Vec::new();
     if *live {
         for path in &update.gone {
-            text += &event("removed", &node(&below(above, path), None));
+            events.push(("removed", node(&below(above, path), None)));
         }
         for (path, attr) in &update.found {
-            text += &event("changed", &node(&below(above, path), Some(attr)));
+            events.push(("changed", node(&below(above, path), Some(attr))));
         }
     }
     if update.complete {
         *live = true;
-        text += &event("ready", &json!({}));
+        events.push(("ready", json!({})));
     }
-    text
+    events
 }
 
 /// The event for a fetched file that has changed or was removed.
-fn of_file((ino, attr): &Callback) -> String {
+fn of_file((ino, attr): &Callback) -> Event {
     match attr {
-        Some(attr) => event("changed", &json!({"inode": ino.0, "etag": etag(attr)})),
-        None => event("removed", &json!({"inode": ino.0})),
+        Some(attr) => ("changed", json!({"inode": ino.0, "etag": etag(attr)})),
+        None => ("removed", json!({"inode": ino.0})),
     }
 }

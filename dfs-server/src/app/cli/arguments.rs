@@ -190,7 +190,7 @@ struct Logging {
 #[derive(Subcommand)]
 enum Task {
     #[command(flatten)]
-    Security(command::Arguments),
+    Security(command::Syntax),
     /// Move the metadata to PostgreSQL or back
     #[command(mut_args = command::allow_hyphens)]
     Metadata {

@@ -12,7 +12,7 @@ const DEFAULT_DATA: &str = "/var/lib/dfs";
 
 /// A command as it was typed.
 #[derive(Subcommand)]
-pub enum Arguments {
+pub enum Syntax {
     /// Enable TLS and authentication
     Secure(Data),
     /// Print a single-use invitation for `dfs login`
@@ -32,6 +32,9 @@ pub enum Arguments {
         /// Allow the administrative routes, and act as root unless --as is given
         #[arg(long)]
         admin: bool,
+        /// With --path and --read-only: also show the trash, versions and snapshots
+        #[arg(long)]
+        history: bool,
         /// The limits of a user's token.
         #[command(flatten)]
         scope: Scope,
@@ -44,7 +47,11 @@ pub enum Arguments {
     /// Revoke a client's access and close its connections
     Revoke {
         /// The name of a client or token
-        name: String,
+        #[arg(required_unless_present = "user")]
+        name: Option<String>,
+        /// Revoke all machines, invitations, tokens and Kerberos principals of this user
+        #[arg(long, conflicts_with = "name")]
+        user: Option<String>,
         /// The data directory.
         #[command(flatten)]
         data: Data,
@@ -117,28 +124,33 @@ pub struct Invite {
     data: Data,
 }
 
-impl Arguments {
+impl Syntax {
     /// `None` unless the first argument is one of these commands.
-    pub(super) fn parse(args: &[OsString]) -> Option<Result<Arguments, String>> {
-        args.first()?.to_str().filter(|name| Arguments::has_subcommand(name))?;
+    pub(super) fn parse(args: &[OsString]) -> Option<Result<Syntax, String>> {
+        args.first()?.to_str().filter(|name| Syntax::has_subcommand(name))?;
         let parser = clap::Command::new("dfs-server").no_binary_name(true).args_override_self(true);
-        let matches = Arguments::augment_subcommands(parser).try_get_matches_from(args);
-        let arguments = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
+        let matches = Syntax::augment_subcommands(parser).try_get_matches_from(args);
+        let arguments = matches.and_then(|matches| Syntax::from_arg_matches(&matches));
         Some(arguments.map_err(|error| usage_error(&error)))
     }
 
     /// Validates the values and their combination.
     pub fn into_command(self) -> Result<Command, String> {
         let (act, Data { data }) = match self {
-            Arguments::Secure(data) => (Action::Secure, data),
-            Arguments::Invite(invite) => (invite.act()?, invite.data),
-            Arguments::Join { invitation, data } => {
+            Syntax::Secure(data) => (Action::Secure, data),
+            Syntax::Invite(invite) => (invite.act()?, invite.data),
+            Syntax::Join { invitation, data } => {
                 (Action::Join(invitation.parse().map_err(|error: FsError| error.message)?), data)
             }
-            Arguments::Token { name, admin, scope, data } => (token(name, admin, &scope)?, data),
-            Arguments::Clients(data) => (Action::Clients, data),
-            Arguments::Revoke { name, data } => (Action::Revoke { name }, data),
-            Arguments::Readmit { names, data } => (Action::Readmit(names), data),
+            Syntax::Token { name, admin, history, scope, data } => {
+                (token(name, admin, history, &scope)?, data)
+            }
+            Syntax::Clients(data) => (Action::Clients, data),
+            Syntax::Revoke { name, user, data } => match non_empty("--user", &user)? {
+                Some(user) => (Action::RevokeUser(user), data),
+                None => (Action::Revoke { name: name.unwrap_or_default() }, data),
+            },
+            Syntax::Readmit { names, data } => (Action::Readmit(names), data),
         };
         let data = data.or_else(|| Some(PathBuf::from(DEFAULT_DATA)).filter(|path| path.is_dir()));
         Ok(Command { data: data.ok_or("--data DIR is missing, see dfs-server --help")?, act })
@@ -183,16 +195,21 @@ impl Invite {
     }
 }
 
-fn token(name: Option<String>, admin: bool, scope: &Scope) -> Result<Action, String> {
+fn token(
+    name: Option<String>,
+    admin: bool,
+    history: bool,
+    scope: &Scope,
+) -> Result<Action, String> {
     let (mut rights, days) = scope.validate()?;
     rights.admin = admin;
     if admin && rights.user.is_empty() {
         rights.user = "root".into();
     }
     if !rights.user.is_empty() {
-        return Ok(Action::UserToken { name, rights, days });
+        return Ok(Action::UserToken { name, rights, days, history });
     }
-    match name.is_some() || days > 0 || rights != Rights::default() {
+    match name.is_some() || days > 0 || history || rights != Rights::default() {
         true => Err("only a new token has a name or limits: add --as USER or --admin".into()),
         false => Ok(Action::Token),
     }

@@ -10,10 +10,12 @@ mod home;
 mod merge;
 mod pending;
 mod record;
+mod users;
 
 pub(crate) use home::{Home, InMetadata, wait_on};
 pub(crate) use merge::List;
 pub use record::Member;
+pub(crate) use users::UserRevocation;
 
 use super::member_watch::MemberWatch;
 use crate::storage::datadir;
@@ -326,10 +328,7 @@ impl Members {
         rights: Rights,
         until: u64,
     ) -> Result<()> {
-        // An earlier release takes it for an invitation that nobody can redeem.
-        let invitation = Some(InvitationRecord { secret: String::new(), until, key: None });
-        let token = Some(text(token));
-        self.add(Member { name: name.into(), rights, invitation, token, ..Member::default() })
+        self.add(Member::of_token(token, name, rights, until))
     }
 
     /// Records the permissions of an externally authenticated member. Fails like
@@ -339,7 +338,7 @@ impl Members {
         self.add(Member { name: name.into(), rights, mapped_user, ..Member::default() })
     }
 
-    fn add(&self, member: Member) -> Result<()> {
+    pub(super) fn add(&self, member: Member) -> Result<()> {
         let Member { name, rights, .. } = &member;
         if !is_name(name) {
             let text =
@@ -377,6 +376,9 @@ impl Members {
         let found = self.find(name)?;
         // Revoking an invitation frees its name.
         match found.clone().filter(|member| !member.revoked || member.is_external()) {
+            None if self.is_user_revoked(user)? => refused(
+                "belongs to a revoked user: `dfs-server invite NAME --certified` restores access",
+            ),
             None if is_name(name) => {
                 let rights = Rights { user: user.into(), ..Rights::default() };
                 Ok(Member { name: name.into(), rights, ..Member::default() }

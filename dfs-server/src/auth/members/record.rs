@@ -37,6 +37,9 @@ pub struct Member {
     pub(super) revoked: bool,
     /// SHA-256 of its HTTP token. Its invitation then has no secret and holds the expiry.
     pub(super) token: Option<String>,
+    /// Its token gives no access to history.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) present_only: bool,
     /// The user that `auth_to_local` last mapped this principal to; empty before the first ticket.
     /// Earlier releases did not record it.
     pub(super) mapped_user: Option<String>,
@@ -72,6 +75,14 @@ pub(super) struct InvitationRecord {
 }
 
 impl Member {
+    /// The record of an HTTP token with this SHA-256.
+    pub(crate) fn of_token(token: &[u8; 32], name: &str, rights: Rights, until: u64) -> Member {
+        // An earlier release takes it for an invitation that nobody can redeem.
+        let invitation = Some(InvitationRecord { secret: String::new(), until, key: None });
+        let token = Some(text(token));
+        Member { name: name.into(), rights, invitation, token, ..Member::default() }
+    }
+
     /// Whether the member is authenticated externally, by a KDC or another CA.
     pub fn is_external(&self) -> bool {
         self.invitation.is_none()

@@ -118,3 +118,36 @@ fn regression_earlier_version_of_a_private_file_stays_private() {
         assert_eq!(site.list("d").await.unwrap()["f"].mode, 0o600);
     });
 }
+
+#[test]
+fn restore_counts_the_permissions_that_it_may_not_set_and_admits_no_further_user() {
+    run(async {
+        let site = Box::pin(shared()).await;
+        let set = SetAttr { gid: Some(4242), mode: Some(0o640), ..SetAttr::default() };
+        site.paths.set(&user(0), &place("d/f"), set).await.unwrap();
+        site.write(2, "d/theirs", b"old").await.unwrap();
+        site.snapshot("d", "s").await.unwrap();
+        site.chmod("d/theirs", 0o666).await;
+        site.remove("d/f").await;
+        let source = RestoreSource::Snapshot("s".into());
+        let report = site.paths.restore_and_report(user(1), (place("d"), None), source).await;
+        assert_eq!(report.unwrap().without_permissions, 2);
+        assert_eq!(site.list("d").await.unwrap()["f"].mode, 0o600);
+    });
+}
+
+#[test]
+fn regression_file_in_the_removed_directory_of_a_colleague_does_not_stop_a_restore() {
+    run(async {
+        let site = Box::pin(shared()).await;
+        site.make_dir(2, "d/theirs", 0o777).await;
+        site.chmod("d/theirs", 0o777).await;
+        site.write(1, "d/theirs/g", b"old").await.unwrap();
+        site.remove("d").await;
+        let restore =
+            site.paths.restore_and_report(user(1), (place("d"), None), RestoreSource::Trash);
+        let report = restore.await.unwrap();
+        assert_eq!((report.done.skipped, report.left_of_others), (vec![b"d/theirs/g".into()], 1));
+        assert_eq!(site.read(1, &place("d/f")).await.unwrap(), b"old");
+    });
+}

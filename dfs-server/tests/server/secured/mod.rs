@@ -1,6 +1,7 @@
 //! Every call of every service, by every kind of unauthorized caller. The calls come from the
 //! protobuf descriptors, so a new call without a row in `rows` fails the test.
 
+mod accounts;
 mod break_locks;
 mod http_console;
 mod numbers;

@@ -179,6 +179,8 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "NameServer.Allow" => ask!(readers, AllowReq { caller, name: object, file: ino }),
         // Without an invitation, or without a key.
         "Auth.Join" | "Auth.Ticket" | "Auth.Renew" => (Vec::new(), all),
+        // Returns only the names that the caller may learn.
+        "Auth.Accounts" => ask!(no, AccountsReq { user, uids: vec![1] }),
         "Auth.Introduce" => ask!(all, IntroduceReq { token: "no ticket".into() }),
         "Session.Establish" => (bytes(harness::hello(([8; 16], [8; 16]))), no),
         "Session.Control" => {

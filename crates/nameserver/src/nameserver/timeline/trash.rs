@@ -121,14 +121,39 @@ pub fn entries(
     path: &[Name],
     is_wanted: impl Fn(&[Name]) -> bool,
 ) -> Result<Vec<Entry>> {
+    find(cx, store, path, |removal| is_shown(cx.who, removal), is_wanted)
+}
+
+/// The entries at or below `path` that [`entries`] omits because they are those of other users. The
+/// caller may learn only their number.
+pub(crate) fn entries_of_others(
+    cx: &Context<'_>,
+    store: &dyn Read,
+    path: &[Name],
+) -> Result<Vec<Entry>> {
+    if cx.who.may(Privilege::Override) {
+        return Ok(Vec::new());
+    }
+    find(cx, store, path, |removal| !is_shown(cx.who, removal), |other| other.starts_with(path))
+}
+
+fn is_shown(who: &Credentials, removal: &Removal) -> bool {
+    who.may(Privilege::Override) || [removal.owner, removal.remover].contains(&who.uid)
+}
+
+fn find(
+    cx: &Context<'_>,
+    store: &dyn Read,
+    path: &[Name],
+    is_selected: impl Fn(&Removal) -> bool,
+    is_wanted: impl Fn(&[Name]) -> bool,
+) -> Result<Vec<Entry>> {
     let mut dirs = Dirs { cx, store, paths: HashMap::new(), names: HashMap::new() };
     let (who, mut found) = (cx.who, Vec::new());
     let mut add = |id, mut removal: Removal| {
-        let is_own =
-            who.may(Privilege::Override) || [removal.owner, removal.remover].contains(&who.uid);
         // Its directory may have been elsewhere at the time.
         let was_inside = std::mem::take(&mut removal.lineage).contains(&who.reach.root.0);
-        if is_own
+        if is_selected(&removal)
             && was_inside
             && let Some(above) = dirs.path(Ino(removal.dir))?
         {

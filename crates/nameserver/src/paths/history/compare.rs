@@ -134,6 +134,12 @@ impl<'a> Trees<'a> {
         Ok([old.uid, self.cx.who.uid].contains(&live.uid) && (live.mode & others == 0 || is_alike))
     }
 
+    /// Whether a live inode differs from an old one in its mode, group or ACL.
+    pub fn has_other_permissions(&self, old: &Attr, live: &Attr) -> Result<bool> {
+        Ok((old.mode, old.gid) != (live.mode, live.gid)
+            || resolve::acl(&self.old, old)? != resolve::acl(self.live, live)?)
+    }
+
     /// Whether the directories on `path` hide as much as `old_dir` and its ancestors did. A missing
     /// one is about to be restored.
     pub fn is_as_restricted(&self, old_dir: Ino, path: &[Name]) -> Result<bool> {

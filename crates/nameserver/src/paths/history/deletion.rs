@@ -22,7 +22,8 @@ pub(super) struct Choice {
     pub entries: ByPath,
     /// By ID, the inodes that an interrupted restore has made from entries.
     pub copies: BTreeMap<u64, Ino>,
-    /// The paths of a removed tree that other files have now.
+    /// The paths of a removed tree that other files have now, or whose directory is in the trash
+    /// of another user.
     pub taken: Vec<Vec<Name>>,
     /// The number of paths that belong to other deletions.
     pub left: u64,
@@ -89,13 +90,43 @@ pub(super) fn choose(
             && removed_dirs.contains(&entry.removal.dir)
             && !(is_dir(entry) && *kind == Kind::Directory)
     });
-    let taken = Vec::from_iter(BTreeSet::from_iter(taken.into_iter().map(|(entry, _)| entry.path)));
+    let mut taken =
+        Vec::from_iter(BTreeSet::from_iter(taken.into_iter().map(|(entry, _)| entry.path)));
     let left = paths.iter().filter(|path| !chosen.contains_key(*path)).count() as u64;
     let is_present = |dir: &[Name]| match is_moved {
         true => Ok(dir.len() < path.len()),
         false => Ok(trees.at_path(dir)?.is_some_and(|live| live.kind == Kind::Directory)),
     };
-    Ok(Choice { entries: add_parents(chosen, &dirs, is_present)?, copies, taken, left })
+    let (entries, orphans) = add_parents(chosen, &dirs, is_present)?;
+    taken.extend(orphans);
+    Ok(Choice { entries, copies, taken, left })
+}
+
+/// Counts the paths of `others` that went with the chosen entries at and below `path`, and are still
+/// missing. One deletion is a burst of removals by one user.
+pub(super) fn left_of_others(
+    cx: &Context<'_>,
+    store: &dyn Read,
+    choice: &Choice,
+    path: &[Name],
+    mut others: Vec<Entry>,
+) -> u64 {
+    let chosen = || choice.entries.values().filter(|entry| entry.path.starts_with(path));
+    let Some((first, last)) = chosen().map(seconds).min().zip(chosen().map(seconds).max()) else {
+        return 0;
+    };
+    let removers = BTreeSet::from_iter(chosen().map(|entry| entry.removal.remover));
+    others.retain(|entry| removers.contains(&entry.removal.remover));
+    let start = start_of_deletion(others.iter().map(seconds).collect(), first);
+    // The same search, with time reversed.
+    let end = -start_of_deletion(others.iter().map(|entry| -seconds(entry)).collect(), -last);
+    others.retain(|entry| (start..=end).contains(&seconds(entry)));
+    let trees = Trees::new(cx, store, FINAL);
+    let paths = BTreeSet::from_iter(others.into_iter().map(|entry| entry.path));
+    let is_missing = |path: &&Vec<Name>| {
+        !choice.entries.contains_key(*path) && !matches!(trees.at_path(path), Ok(Some(_)))
+    };
+    paths.iter().filter(is_missing).count() as u64
 }
 
 /// The second at which the latest deletion at or below `path` began, and its entries.
@@ -127,29 +158,36 @@ fn without_temporary_files(store: &dyn Read, entries: Vec<Entry>) -> Result<ByPa
 }
 
 /// Adds the removed directories above the `chosen` entries that are missing, and drops the entries
-/// that would be below a file.
+/// that would be below a file. Also returns the paths for which `dirs` lacks a directory, and fails
+/// if that leaves nothing to restore.
 fn add_parents(
     chosen: ByPath,
     dirs: &ByPath,
     is_present: impl Fn(&[Name]) -> Result<bool>,
-) -> Result<ByPath> {
-    let mut all = ByPath::new();
+) -> Result<(ByPath, Vec<Vec<Name>>)> {
+    let (mut all, mut orphans, mut lacking) = (ByPath::new(), Vec::new(), None);
     'entries: for (path, entry) in chosen {
+        let mut parents = Vec::new();
         for above in (1..path.len()).map(|depth| &path[..depth]) {
             match all.get(above) {
                 Some(dir) if is_dir(dir) => {}
                 Some(_) => continue 'entries,
                 None if is_present(above)? => {}
                 None => {
-                    let dir = Place::Path(above.to_vec());
-                    let text = || format!("the directory {dir} is not in your trash");
-                    let dir =
-                        dirs.get(above).ok_or_else(|| FsError::new(Code::NotFound, text()))?;
-                    all.insert(above.to_vec(), dir.clone());
+                    let Some(dir) = dirs.get(above) else {
+                        lacking.get_or_insert_with(|| Place::Path(above.to_vec()));
+                        orphans.push(path.clone());
+                        continue 'entries;
+                    };
+                    parents.push((above.to_vec(), dir.clone()));
                 }
             }
         }
+        all.extend(parents);
         all.insert(path, entry);
     }
-    Ok(all)
+    if let Some(dir) = lacking.filter(|_| all.is_empty()) {
+        fail!(NotFound, "the directory {dir} is not in your trash");
+    }
+    Ok((all, orphans))
 }

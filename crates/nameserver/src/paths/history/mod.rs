@@ -11,9 +11,9 @@ mod trash;
 mod versions;
 
 pub(super) use restore::RestoreQueues;
-pub use restore::{Restored, Source as RestoreSource};
+pub use restore::{RestoreReport, Restored, Source as RestoreSource};
 pub use snapshots::Listed;
-pub use trash::{Purged, TrashedName};
+pub use trash::{PurgePreview, Purged, TrashedName};
 pub use versions::Version;
 
 use super::{Paths, Place, User};
@@ -22,8 +22,6 @@ use crate::nameserver::old_paths::Location;
 use crate::nameserver::resolve::Context;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::access::Credentials;
-use dfs_core::history::SNAPSHOTS_DIR;
-use dfs_core::history::view::is_old;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Result};
 
@@ -58,6 +56,7 @@ impl Request {
 impl Paths {
     /// Locates a path, which need not exist, after the changes of its delegates have arrived.
     async fn request(&self, user: &User, place: &Place) -> Result<Request> {
+        require!(!self.present_only, NotPermitted, "this link shows only present files");
         self.server.store.check_available()?;
         self.server.catalog.settings()?;
         let (session, path) = (self.session(user)?, names_of(place)?.to_vec());
@@ -70,13 +69,7 @@ impl Paths {
         let located =
             self.read_as(&who, move |cx, server| Location::of_path(cx, &*server.store, &names));
         let location = located.await?;
-        let snapshots = Name::new(SNAPSHOTS_DIR.as_bytes())?;
-        if let Some(at) = path.iter().position(|name| *name == snapshots)
-            && self
-                .lookup_path(&session, &path[..=at])
-                .await
-                .is_ok_and(|dir| dir.is_some_and(|dir| is_old(dir.ino)))
-        {
+        if self.enters_history(&session, &path).await.unwrap_or(false) {
             fail!(Invalid, "give the live path, not one below .snapshots");
         }
         Ok(Request { session, who, path, location, writable: self.server.history.may_change() })

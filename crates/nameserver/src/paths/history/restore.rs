@@ -1,14 +1,14 @@
 //! Restores a path from a snapshot, a time, a version or the trash.
 
 use super::compare::changed_meanwhile;
-use super::deletion::{Choice, choose};
+use super::deletion::{Choice, choose, left_of_others};
 use super::plan::{Counts, Plan, Task};
 use super::trash::select;
 use super::{Request, names_of};
 use crate::nameserver::old_paths::{joined, snapshots_named};
 use crate::nameserver::op::{Change, Condition, Expected, Transaction};
 use crate::nameserver::timeline::SnapshotKind;
-use crate::nameserver::timeline::trash::Entry;
+use crate::nameserver::timeline::trash::{self, Entry};
 use crate::paths::{Paths, Place, User};
 use crate::storage::metadata::past::{At, FINAL};
 use dfs_core::access::{Privilege, WRITE};
@@ -53,10 +53,31 @@ pub struct Restored {
     pub without_owner: u64,
 }
 
-impl From<Counts> for Restored {
-    fn from(Counts { restored, removed, skipped, purged, without_owner }: Counts) -> Restored {
+/// A [`Restored`] with the further counts that replies have.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    pub done: Restored,
+    /// Entries of the same deletion that stay in the trash, because they are not the caller's.
+    pub left_of_others: u64,
+    /// Entries that lack their former group or permissions, because the caller may not set those.
+    pub without_permissions: u64,
+}
+
+impl RestoreReport {
+    /// The number of entries that the caller may not restore.
+    pub fn skipped(&self) -> u64 {
+        self.done.skipped.len() as u64 + self.left_of_others
+    }
+
+    fn of(counts: Counts) -> RestoreReport {
+        let Counts { restored, removed, skipped, purged, without_owner, without_permissions } =
+            counts;
         let skipped = skipped.iter().map(|path| joined(path)).collect();
-        Restored { restored, removed, skipped, purged, without_owner, ..Restored::default() }
+        let done =
+            Restored { restored, removed, skipped, purged, without_owner, ..Restored::default() };
+        RestoreReport { done, left_of_others: 0, without_permissions }
     }
 }
 
@@ -85,14 +106,25 @@ impl Paths {
     pub async fn restore_to_end(
         &self,
         user: User,
-        (place, to): (Place, Option<Place>),
+        places: (Place, Option<Place>),
         source: Source,
     ) -> Result<Restored> {
+        Ok(self.restore_and_report(user, places, source).await?.done)
+    }
+
+    /// Like [`restore_to_end`](Paths::restore_to_end), with all counts.
+    #[doc(hidden)]
+    pub async fn restore_and_report(
+        &self,
+        user: User,
+        (place, to): (Place, Option<Place>),
+        source: Source,
+    ) -> Result<RestoreReport> {
         let paths = self.clone();
         let turn = self.restores.of(user.who.uid).lock_owned().await;
         let task = dfs_threads::spawn(async move {
             let _turn = turn;
-            paths.restore(&user, (&place, to.as_ref()), source).await
+            paths.run_restore(&user, (&place, to.as_ref()), source).await
         });
         task.await.map_err(|_| FsError::new(Code::Io, "the restore was interrupted"))?
     }
@@ -102,9 +134,18 @@ impl Paths {
     pub async fn restore(
         &self,
         user: &User,
-        (place, to): (&Place, Option<&Place>),
+        places: (&Place, Option<&Place>),
         source: Source,
     ) -> Result<Restored> {
+        Ok(self.run_restore(user, places, source).await?.done)
+    }
+
+    async fn run_restore(
+        &self,
+        user: &User,
+        (place, to): (&Place, Option<&Place>),
+        source: Source,
+    ) -> Result<RestoreReport> {
         let result = Box::pin(async {
             let request = self.request(user, place).await?;
             request.may_change()?;
@@ -160,7 +201,7 @@ impl Paths {
         (point, old): (u64, Ino),
         to: Option<&[Name]>,
         is_version: bool,
-    ) -> Result<Restored> {
+    ) -> Result<RestoreReport> {
         self.recall_changes(request).await?;
         let live = match to {
             Some(_) => None,
@@ -183,7 +224,9 @@ impl Paths {
             // Not earlier, as the source may be one of them.
             self.server.timeline.trim_undo_snapshots(request.who.uid).await?;
         }
-        Ok(Restored { undo_snapshot, ..counts.into() })
+        let mut report = RestoreReport::of(counts);
+        report.done.undo_snapshot = undo_snapshot;
+        Ok(report)
     }
 
     /// Takes a snapshot of the directory of a request, or of the one that contains its file.
@@ -317,7 +360,7 @@ impl Paths {
         request: &Request,
         to: Option<&[Name]>,
         id: Option<u64>,
-    ) -> Result<Restored> {
+    ) -> Result<RestoreReport> {
         let is_related =
             |other: &[Name], path: &[Name]| other.starts_with(path) || path.starts_with(other);
         let (mut entries, path) =
@@ -325,13 +368,16 @@ impl Paths {
         id.map_or(Ok(()), |id| select(&mut entries, &path, id))?;
         let is_moved = to.is_some();
         let chosen = self.read_as(&request.who, move |cx, server| {
-            for Entry { id, removal, .. } in &mut entries {
+            let store = &*server.store;
+            let mut others = trash::entries_of_others(cx, store, &path)?;
+            for Entry { id, removal, .. } in entries.iter_mut().chain(&mut others) {
                 // A step of the clock must neither join nor split deletions.
                 removal.time = server.catalog.tables().steady(*id, removal.time);
             }
-            choose(cx, &*server.store, entries, &path, is_moved)
+            let choice = choose(cx, store, entries, &path, is_moved)?;
+            Ok((left_of_others(cx, store, &choice, &path, others), choice))
         });
-        let Choice { entries: chosen, copies, taken, left } = chosen.await?;
+        let (left_of_others, Choice { entries: chosen, copies, taken, left }) = chosen.await?;
         let target = |path: &[Name]| {
             to.map_or(path.to_vec(), |to| [to, &path[request.path.len()..]].concat())
         };
@@ -355,6 +401,8 @@ impl Paths {
         let done = done.filter(|(_, entry)| is_own(entry.removal.owner));
         self.server.timeline.forget(done.map(|(_, entry)| entry.id).collect()).await?;
         counts.skipped.extend(taken);
-        Ok(Restored { left_in_trash: left, ..counts.into() })
+        let mut report = RestoreReport { left_of_others, ..RestoreReport::of(counts) };
+        report.done.left_in_trash = left;
+        Ok(report)
     }
 }

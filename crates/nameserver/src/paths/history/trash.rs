@@ -4,11 +4,11 @@ use super::Request;
 use crate::nameserver::timeline::Keep;
 use crate::nameserver::timeline::trash::{self, Entry};
 use crate::paths::{Paths, Place, User};
-use dfs_core::access::Privilege;
+use dfs_core::access::{Credentials, Privilege};
 use dfs_core::attr::Kind;
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// A removed name, which may stand for a whole tree.
 #[derive(Clone, Debug)]
@@ -28,6 +28,14 @@ pub struct Purged {
     pub purged: u64,
     /// Files that were spared because they still have a name, or another entry in the trash.
     pub still_linked: u64,
+}
+
+/// By owner, the number of entries that a purge would delete, and their bytes.
+#[doc(hidden)]
+pub type PurgePreview = BTreeMap<u32, (u64, u64)>;
+
+fn may_purge(who: &Credentials, owner: u32) -> bool {
+    owner == who.uid || who.may(Privilege::Override)
 }
 
 /// Counts each entry towards the outermost removed directory around it, unless `recursive`.
@@ -90,9 +98,33 @@ impl Paths {
         place: &Place,
         recursive: bool,
     ) -> Result<Vec<TrashedName>> {
+        Ok(self.trash_with_preview(user, place, recursive, None).await?.0)
+    }
+
+    /// Like [`trash`](Paths::trash), with what [`purge_entry`](Paths::purge_entry) would delete.
+    #[doc(hidden)]
+    pub async fn trash_with_preview(
+        &self,
+        user: &User,
+        place: &Place,
+        recursive: bool,
+        id: Option<u64>,
+    ) -> Result<(Vec<TrashedName>, PurgePreview)> {
         let result = async {
             let request = self.request(user, place).await?;
-            Ok(summarize(self.trash_where(&request, <[Name]>::starts_with).await?, recursive))
+            let all = self.trash_where(&request, <[Name]>::starts_with).await?;
+            let mut selected = None;
+            if let Some(id) = id {
+                select(selected.insert(all.clone()), &request.path, id)?;
+            }
+            let mut preview = PurgePreview::new();
+            for Entry { removal, .. } in selected.as_ref().unwrap_or(&all) {
+                if may_purge(&request.who, removal.owner) {
+                    let (entries, bytes) = preview.entry(removal.owner).or_default();
+                    (*entries, *bytes) = (*entries + 1, bytes.saturating_add(removal.bytes));
+                }
+            }
+            Ok((summarize(all, recursive), preview))
         };
         self.explain(user, &[place], result.await).await
     }
@@ -112,7 +144,7 @@ impl Paths {
             let (who, mut own) =
                 (&request.who, self.trash_where(&request, <[Name]>::starts_with).await?);
             id.map_or(Ok(()), |id| select(&mut own, &request.path, id))?;
-            let is_own = |owner| owner == who.uid || who.may(Privilege::Override);
+            let is_own = |owner| may_purge(who, owner);
             own.retain(|entry| is_own(entry.removal.owner));
             let files = own.iter().filter(|entry| entry.removal.inode_kind() != Kind::Directory);
             let (mut files, mut paths): (BTreeSet<Ino>, Vec<_>) =

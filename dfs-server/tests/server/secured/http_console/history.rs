@@ -21,7 +21,8 @@ fn file_is_restored_from_a_version_and_from_a_snapshot() {
         let time = &snapshots[0]["time"];
         assert!(time.as_str().unwrap().ends_with('Z'));
         let listed = json!({"path": "/home/d", "url_path": "/home/d", "name": "monday",
-            "time": time, "creator": 1, "scheduled": false, "removed": false, "expires": null});
+            "time": time, "creator": 1, "creator_name": "daemon", "scheduled": false,
+            "removed": false, "expires": null});
         assert_eq!(snapshots, &json!([listed]));
 
         let versions = user.get("/v1/versions/home/d/a%20%FF").await;
@@ -62,8 +63,9 @@ fn trash_and_versions_are_hidden_from_other_users_and_outside_the_scope() {
         let trash = user.get("/v1/trash/?recursive=true").await;
         let entry = json!({"path": "/home/d/f", "url_path": "/home/d/f", "kind": "file",
             "id": trash["entries"][0]["id"].as_str().unwrap(),
-            "time": trash["entries"][0]["time"], "remover": 1, "bytes": 512, "entries": 1});
-        assert_eq!(trash, json!({"entries": [entry], "omitted": 0}));
+            "time": trash["entries"][0]["time"], "remover": 1, "remover_name": "daemon",
+            "owner": 1, "owner_name": "daemon", "bytes": 512, "entries": 1});
+        assert_eq!((&trash["entries"], &trash["omitted"]), (&json!([entry]), &json!(0)));
 
         let scoped = operator.user(json!({"user": "root", "path": "/home/scope"})).await;
         for (client, status) in [(&other, 403), (&scoped, 404)] {
@@ -126,6 +128,7 @@ fn only_an_administrator_sets_a_quota_and_usage_counts_towards_it() {
         operator.expect(204, "PUT /v1/quotas/home", limits).await;
         assert!(std::fs::read_to_string(audit.path()).unwrap().contains("set quotas"));
         let quota = json!({"kind": "directory", "path": "/home", "url_path": "/home", "id": null,
+            "uid": null, "gid": null, "name": null,
             "used_bytes": 512, "used_inodes": 2, "bytes": null, "inodes": 2});
         assert_eq!(user.get("/v1/quotas").await, json!([quota]));
         user.expect(507, "PUT /v1/files/home/more", "").await;

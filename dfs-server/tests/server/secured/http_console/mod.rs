@@ -2,6 +2,7 @@
 
 mod archive;
 mod history;
+mod people;
 mod proxy;
 mod sign_in;
 

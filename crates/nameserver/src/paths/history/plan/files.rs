@@ -59,6 +59,10 @@ impl Step<'_> {
         if is_set {
             self.set(&place, &attributes);
         }
+        self.plan.counts.without_permissions += u64::from(match is_owned {
+            true => is_set && attributes.set.gid.is_none(),
+            false => self.trees.has_other_permissions(old, live)?,
+        });
         self.plan.counts.restored += u64::from(is_set || !is_equal);
         Ok(())
     }
@@ -104,6 +108,7 @@ impl Step<'_> {
         }
         let attributes = Attributes::of(self.trees, old, None)?;
         self.plan.counts.without_owner += u64::from(attributes.set.uid.is_none());
+        self.plan.counts.without_permissions += u64::from(attributes.set.gid.is_none());
         self.set(&place, &attributes);
         Ok(())
     }

@@ -51,6 +51,7 @@ pub(super) struct Counts {
     pub skipped: Vec<Vec<Name>>,
     pub purged: u64,
     pub without_owner: u64,
+    pub without_permissions: u64,
 }
 
 /// The rest of a restore.
@@ -361,7 +362,11 @@ impl Step<'_> {
         }
         let place = Place::Path(path.to_vec());
         match live {
-            Some(live) if !self.trees.cx.who.owns(live) => return Ok(()),
+            Some(live) if !self.trees.cx.who.owns(live) => {
+                let differ = self.trees.has_other_permissions(old, live)?;
+                self.plan.counts.without_permissions += u64::from(differ);
+                return Ok(());
+            }
             Some(_) => {}
             None => {
                 self.plan.counts.restored += 1;
@@ -371,6 +376,7 @@ impl Step<'_> {
         let attributes = Attributes::of(self.trees, old, live)?;
         self.plan.counts.without_owner += u64::from(live.is_none() && attributes.set.uid.is_none());
         if attributes.differ {
+            self.plan.counts.without_permissions += u64::from(attributes.set.gid.is_none());
             self.set(&place, &attributes);
         }
         let closed = attributes.set.mode.filter(|mode| self.is_closed(*mode));
