@@ -5,12 +5,12 @@ use clap::Args;
 use dfs_core::Ino;
 use dfs_core::attr::Kind;
 use dfs_core::sync::is_below;
-use dfs_paths::client::Client;
+use dfs_paths::client::{AccountNames, Client};
 use dfs_paths::failure::Result;
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::json::{self, access};
-use dfs_proto::v1::{GrantInfo, LockInfo, SessionInfo};
+use dfs_proto::v1::{GrantInfo, LockHolder, LockInfo, SessionInfo};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
 
@@ -70,10 +70,12 @@ pub async fn locks(client: &Client, here: &[u8], args: &ListArgs, leases: bool) 
     let (table, mut locks) = (args.table, client.admin().all_locks(file, leases).await?);
     let paths = Paths::of(client, locks.iter().map(|lock| lock.ino)).await;
     locks.retain(|lock| wanted.matches(lock.ino, &paths));
+    let names = owner_names(client, locks.iter().flat_map(|lock| &lock.persistent)).await;
     let mut out = Output::default();
     if table.json {
         let line = |info: &LockInfo| {
             let mut line = json::lock(info);
+            line["user"] = info.persistent.as_ref().and_then(|it| names.user_name(it.uid)).into();
             line["path"] = paths.text(info.ino).into();
             line
         };
@@ -82,7 +84,7 @@ pub async fn locks(client: &Client, here: &[u8], args: &ListArgs, leases: bool) 
     let mut rows = vec![row!["STATE", "ACCESS", "KIND", "BYTES", "PID", "CLIENT", "FILE"]];
     for info in &locks {
         let lock = info.as_record_lock();
-        let client = info.persistent.as_ref().map_or(info.client.clone(), owner);
+        let client = info.persistent.as_ref().map_or(info.client.clone(), |it| owner(it, &names));
         let state = match info.waiting_ms {
             Some(ms) => format!("waits {}", text::millis(ms)),
             None => "held".to_owned(),
@@ -147,8 +149,16 @@ pub(super) fn client_of(sessions: &[SessionInfo], sid: u64) -> String {
 }
 
 /// The client name and user that own a persistent lock.
-pub(super) fn owner(holder: &dfs_proto::v1::LockHolder) -> String {
-    format!("{} (user {})", holder.client, holder.uid)
+pub(super) fn owner(holder: &LockHolder, names: &AccountNames) -> String {
+    format!("{} (user {})", holder.client, names.user(holder.uid))
+}
+
+/// The names of the users that own these persistent locks.
+pub(super) async fn owner_names(
+    client: &Client,
+    holders: impl IntoIterator<Item = &LockHolder>,
+) -> AccountNames {
+    client.user_names(holders.into_iter().map(|holder| holder.uid)).await
 }
 
 /// The paths of inodes that are visible to this user.

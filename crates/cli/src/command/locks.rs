@@ -1,8 +1,8 @@
 //! `dfs locks`, and the descriptions of persistent locks that other commands print.
 
-use super::holders::{self, ListArgs, Paths, owner};
+use super::holders::{self, ListArgs, Paths, owner, owner_names};
 use clap::Args;
-use dfs_paths::client::Client;
+use dfs_paths::client::{AccountNames, Client};
 use dfs_paths::failure::Result;
 use dfs_paths::output::Output;
 use dfs_proto::json::access;
@@ -33,17 +33,18 @@ pub async fn run(client: &Client, here: &[u8], args: &Locks) -> Result<()> {
     };
     let path = client.resolve(here, path).await?;
     let broken = client.admin().break_locks(&path).await?;
+    let names = owner_names(client, &broken).await;
     let (path, mut out) = (path.absolute(), Output::default());
     if args.held.table.json {
         let entry = |holder| {
-            let mut entry = to_json(holder);
+            let mut entry = to_json(holder, &names);
             entry["path"] = String::from_utf8_lossy(&path).into();
             entry
         };
         return out.json(&broken.iter().map(entry).collect());
     }
     for holder in &broken {
-        let text = format!(": broke the {}", describe(holder));
+        let text = format!(": broke the {}", describe(holder, &names));
         let line = [out.name(&path), out.name(text.as_bytes())].concat();
         out.name_line(&line)?;
     }
@@ -51,13 +52,14 @@ pub async fn run(client: &Client, here: &[u8], args: &Locks) -> Result<()> {
 }
 
 /// The mode and owner of a persistent lock.
-pub fn describe(holder: &LockHolder) -> String {
-    format!("persistent {} lock of {}", access(holder.write), owner(holder))
+pub fn describe(holder: &LockHolder, names: &AccountNames) -> String {
+    format!("persistent {} lock of {}", access(holder.write), owner(holder, names))
 }
 
 /// The same as JSON.
-pub fn to_json(holder: &LockHolder) -> Value {
-    json!({"client": holder.client, "uid": holder.uid, "access": access(holder.write)})
+pub fn to_json(holder: &LockHolder, names: &AccountNames) -> Value {
+    let user = names.user_name(holder.uid);
+    json!({"client": holder.client, "uid": holder.uid, "user": user, "access": access(holder.write)})
 }
 
 /// The health check that names persistent locks, if there are any. They are not a failure.
@@ -73,10 +75,11 @@ pub async fn health_check(client: &Client) -> Option<HealthCheck> {
     };
     let named = &locks[..locks.len().min(HEALTH_NAMED_MAX)];
     let paths = Paths::of(client, named.iter().map(|lock| lock.ino)).await;
+    let names = owner_names(client, named.iter().flat_map(|lock| &lock.persistent)).await;
     let describe = |lock: &dfs_proto::v1::LockInfo| {
         let holder = lock.persistent.as_ref()?;
         let path = String::from_utf8_lossy(&paths.display(lock.ino)).into_owned();
-        Some(format!("{} lock on {path} by {}", access(holder.write), owner(holder)))
+        Some(format!("{} lock on {path} by {}", access(holder.write), owner(holder, &names)))
     };
     let mut list: Vec<String> = named.iter().filter_map(describe).collect();
     list.extend((named.len() < locks.len()).then(|| "...".to_owned()));

@@ -1,13 +1,12 @@
 //! `dfs ls` and `dfs find`
 
-use super::stat::{mode, to_json};
+use super::stat::{mode, named_json};
 use crate::args::Table;
 use clap::Args;
 use dfs_core::Code;
 use dfs_core::attr::Kind;
-use dfs_paths::client::{Client, Entry, Filter, Page};
+use dfs_paths::client::{AccountNames, Client, Entry, Filter, Page};
 use dfs_paths::failure::{ErrorReporter, Failure, Result};
-use dfs_paths::local::Names;
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::path::{self, TreePath};
 use dfs_paths::{row, text};
@@ -57,7 +56,12 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
             let filter = Filter { recursive: args.recursive, glob: "" };
             let page = client.pages(&path, filter).remaining().await?;
             if args.recursive && !args.table.json {
-                return by_directory(&path, &page, args.long);
+                return by_directory(
+                    &path,
+                    &page,
+                    &owners(client, &page, args.long).await,
+                    args.long,
+                );
             }
             // Print only the names, as ls(1) does.
             (path.unnamed(), page)
@@ -77,12 +81,15 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
         }
         (None, None) => return Err(Failure::of_server(path, &Code::NotFound.into())),
     };
+    let names = owners(client, &page, args.long || args.table.json).await;
     let mut out = Output::default();
     let found: Vec<_> = page.entries.iter().map(|e| (dir.below(&e.path), e)).collect();
     if args.table.json {
-        out.json(&found.iter().map(|(path, entry)| to_json(path, &entry.attr)).collect())?;
+        out.json(
+            &found.iter().map(|(path, entry)| named_json(&names, path, &entry.attr)).collect(),
+        )?;
     } else {
-        print(&mut out, &mut Names::default(), &found, args.long)?;
+        print(&mut out, &names, &found, args.long)?;
     }
     out.flush()?;
     report_inaccessible(&dir, &page)
@@ -100,10 +107,11 @@ pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
     let mut documents = Vec::new();
     let mut pages = client.pages(&dir, Filter { recursive: true, glob: &args.glob });
     while let Some(page) = pages.next().await? {
+        let names = owners(client, &page, args.table.json).await;
         for entry in &page.entries {
             let path = dir.below(&entry.path);
             match args.table.json {
-                true => documents.push(to_json(&path, &entry.attr)),
+                true => documents.push(named_json(&names, &path, &entry.attr)),
                 false => out.name_line(&path.written)?,
             }
         }
@@ -114,6 +122,12 @@ pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
         out.json(&documents.into())?;
     }
     errors.end()
+}
+
+/// The names of the owners and groups in a page, if the output shows them.
+async fn owners(client: &Client, page: &Page, are_shown: bool) -> AccountNames {
+    let shown = if are_shown { &page.entries[..] } else { &[] };
+    client.owner_names(shown.iter().map(|entry| &entry.attr)).await
 }
 
 fn pattern(glob: &[u8]) -> Result<&str> {
@@ -130,20 +144,20 @@ fn report_inaccessible(dir: &TreePath, page: &Page) -> Result<()> {
 }
 
 /// Prints each directory under its own heading, as `ls -R` does.
-fn by_directory(dir: &TreePath, page: &Page, long: bool) -> Result<()> {
+fn by_directory(dir: &TreePath, page: &Page, names: &AccountNames, long: bool) -> Result<()> {
     let mut inside: HashMap<&[u8], Vec<(TreePath, &Entry)>> = HashMap::new();
     for entry in &page.entries {
         let (above, name) = path::split(&entry.path);
         inside.entry(above).or_default().push((TreePath::new(b"", name), entry));
     }
-    let (mut out, mut names) = (Output::default(), Names::default());
+    let mut out = Output::default();
     let dirs = page.entries.iter().filter(|entry| entry.attr.kind == Kind::Directory);
     for (at, below) in [&b""[..]].into_iter().chain(dirs.map(|d| d.path.as_slice())).enumerate() {
         if at > 0 {
             out.line("")?;
         }
         out.name_line(&[&dir.below(below).written, &b":"[..]].concat())?;
-        print(&mut out, &mut names, inside.get(below).map_or(&[], Vec::as_slice), long)?;
+        print(&mut out, names, inside.get(below).map_or(&[], Vec::as_slice), long)?;
     }
     out.flush()?;
     report_inaccessible(dir, page)
@@ -151,7 +165,7 @@ fn by_directory(dir: &TreePath, page: &Page, long: bool) -> Result<()> {
 
 fn print(
     out: &mut Output,
-    names: &mut Names,
+    names: &AccountNames,
     found: &[(TreePath, &Entry)],
     long: bool,
 ) -> Result<()> {

@@ -4,7 +4,6 @@ use clap::Args;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr};
 use dfs_paths::client::{Client, Filter};
 use dfs_paths::failure::{Context, ErrorReporter, Failure, Result};
-use dfs_paths::local;
 use std::ffi::OsString;
 
 /// The files that a command changes.
@@ -21,9 +20,9 @@ pub struct Targets {
 /// `dfs chown`
 #[derive(Debug, Args)]
 pub struct Chown {
-    /// USER, USER:GROUP or :GROUP, as numbers or as the names on this machine
+    /// USER, USER:GROUP or :GROUP, as numbers or as the server's names
     #[arg(value_parser = owner)]
-    owner: SetAttr,
+    owner: (Option<String>, Option<String>),
     #[command(flatten)]
     targets: Targets,
 }
@@ -38,11 +37,12 @@ pub struct Chmod {
     targets: Targets,
 }
 
-fn owner(typed: &str) -> std::result::Result<SetAttr, String> {
-    let (user, group) = typed.split_once(':').map_or((typed, None), |(a, b)| (a, Some(b)));
-    let uid = (!user.is_empty() || group.is_none()).then(|| local::uid_of(user)).transpose()?;
-    let gid = group.map(local::gid_of).transpose()?;
-    Ok(SetAttr { uid, gid, drop_suid: true, ..SetAttr::default() })
+fn owner(typed: &str) -> std::result::Result<(Option<String>, Option<String>), &'static str> {
+    match typed.split_once(':') {
+        None if !typed.is_empty() => Ok((Some(typed.into()), None)),
+        None | Some((_, "")) => Err("expected USER, USER:GROUP or :GROUP"),
+        Some((user, group)) => Ok(((!user.is_empty()).then(|| user.into()), Some(group.into()))),
+    }
 }
 
 fn mode(typed: &str) -> std::result::Result<String, &'static str> {
@@ -79,7 +79,14 @@ fn changed_mode(typed: &str, mut mode: u32, is_dir: bool) -> Option<u32> {
 
 /// Changes owners and groups.
 pub async fn chown(client: &Client, here: &[u8], args: &Chown) -> Result<()> {
-    args.targets.change(client, here, |_| Some(args.owner)).await
+    let mut set = SetAttr { drop_suid: true, ..SetAttr::default() };
+    if let Some(user) = &args.owner.0 {
+        set.uid = Some(client.uid_of(user).await?);
+    }
+    if let Some(group) = &args.owner.1 {
+        set.gid = Some(client.gid_of(group).await?);
+    }
+    args.targets.change(client, here, |_| Some(set)).await
 }
 
 /// Changes permissions.

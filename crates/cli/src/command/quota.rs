@@ -3,13 +3,13 @@
 use crate::args::Table;
 use clap::{Args, Subcommand};
 use dfs_core::quota::{Limits, Usage};
-use dfs_paths::client::{Client, history_failure};
+use dfs_paths::client::{AccountNames, Client, history_failure};
 use dfs_paths::failure::Result;
-use dfs_paths::local::{self, Names};
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::v1::{QuotaInfo, QuotasReq, SetQuotaReq, quota_info, set_quota_req};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 /// The wire form of no limit.
@@ -42,12 +42,12 @@ enum Action {
 struct Account {
     /// A directory, with everything below it
     path: Option<OsString>,
-    /// The files of this user, by name or number
-    #[arg(long, value_parser = local::uid_of)]
-    user: Option<u32>,
-    /// The files of this group, by name or number
-    #[arg(long, value_parser = local::gid_of)]
-    group: Option<u32>,
+    /// The files of this user, by the server's name or by number
+    #[arg(long)]
+    user: Option<String>,
+    /// The files of this group, by the server's name or by number
+    #[arg(long)]
+    group: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -83,24 +83,26 @@ pub async fn run(client: &Client, here: &[u8], args: &Quota) -> Result<()> {
     let (account, bytes, inodes) = match &args.action {
         Action::List(table) => {
             let listed = client.history().list_quotas(QuotasReq::default()).await;
-            return list(&listed.map_err(history_failure)?.quotas, *table);
+            return list(client, &listed.map_err(history_failure)?.quotas, *table).await;
         }
         Action::Set { account, limits } => (account, limits.size, limits.inodes),
         Action::Remove(account) => (account, Some(NONE), Some(NONE)),
     };
     use set_quota_req::Account::{Gid, Place, Uid};
-    let account = match &account.path {
-        Some(path) => Some(Place(client.resolve(here, path).await?.place())),
-        None => account.user.map(Uid).or(account.group.map(Gid)),
+    let account = match account {
+        Account { path: Some(path), .. } => Some(Place(client.resolve(here, path).await?.place())),
+        Account { user: Some(user), .. } => Some(Uid(client.uid_of(user).await?)),
+        Account { group: Some(group), .. } => Some(Gid(client.gid_of(group).await?)),
+        _ => None,
     };
     let set = client.history().set_quota(SetQuotaReq { user: None, account, bytes, inodes }).await;
     match &set.map_err(history_failure)?.quotas[..] {
         [] => Ok(()),
-        quota => list(quota, Table { json: false }),
+        quota => list(client, quota, Table { json: false }).await,
     }
 }
 
-fn to_json(quota: &QuotaInfo) -> Value {
+fn to_json(quota: &QuotaInfo, names: &AccountNames) -> Value {
     let mut value = json!({
         "used_bytes": quota.used_bytes,
         "used_inodes": quota.used_inodes,
@@ -111,17 +113,29 @@ fn to_json(quota: &QuotaInfo) -> Value {
         Some(quota_info::Account::Path(path)) => {
             value["path"] = format!("/{}", String::from_utf8_lossy(path)).into()
         }
-        Some(quota_info::Account::Uid(uid)) => value["uid"] = (*uid).into(),
-        Some(quota_info::Account::Gid(gid)) => value["gid"] = (*gid).into(),
+        Some(quota_info::Account::Uid(uid)) => {
+            (value["uid"], value["user"]) = ((*uid).into(), names.user_name(*uid).into())
+        }
+        Some(quota_info::Account::Gid(gid)) => {
+            (value["gid"], value["group"]) = ((*gid).into(), names.group_name(*gid).into())
+        }
         None => {}
     }
     value
 }
 
-fn list(quotas: &[QuotaInfo], table: Table) -> Result<()> {
-    let (mut out, mut names) = (Output::default(), Names::default());
+async fn list(client: &Client, quotas: &[QuotaInfo], table: Table) -> Result<()> {
+    let (mut uids, mut gids) = (BTreeSet::new(), BTreeSet::new());
+    for quota in quotas {
+        match quota.account {
+            Some(quota_info::Account::Uid(uid)) => _ = uids.insert(uid),
+            Some(quota_info::Account::Gid(gid)) => _ = gids.insert(gid),
+            _ => {}
+        }
+    }
+    let (names, mut out) = (client.account_names(uids, gids).await, Output::default());
     if table.json {
-        return out.json(&quotas.iter().map(to_json).collect());
+        return out.json(&quotas.iter().map(|quota| to_json(quota, &names)).collect());
     }
     let mut rows = vec![row!["USED", "SIZE", "INODES", "LIMIT", "USE", "QUOTA"]];
     for quota in quotas {

@@ -4,9 +4,8 @@ use crate::args::Table;
 use clap::Args;
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, S_ISVTX};
 use dfs_core::hex;
-use dfs_paths::client::Client;
+use dfs_paths::client::{AccountNames, Client};
 use dfs_paths::failure::{ErrorReporter, Result};
-use dfs_paths::local::Names;
 use dfs_paths::output::{Left, Output};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
@@ -25,16 +24,19 @@ pub struct Stat {
 
 /// Shows the attributes of each path.
 pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
-    let (mut out, mut names) = (Output::default(), Names::default());
+    let mut out = Output::default();
     let (mut errors, mut documents) = (ErrorReporter::new(), Vec::new());
     for written in &args.paths {
         let found = async {
             let path = client.resolve(here, written).await?;
-            client.stat(&path).await.map(|entry| (path, entry))
+            let attr = client.stat(&path).await?.attr;
+            Ok((client.owner_names([&attr].into_iter()).await, path, attr))
         };
-        match found.await {
-            Ok((path, entry)) if args.table.json => documents.push(to_json(&path, &entry.attr)),
-            Ok((path, entry)) => show(&mut out, &mut names, &path, &entry.attr)?,
+        match Box::pin(found).await {
+            Ok((names, path, attr)) if args.table.json => {
+                documents.push(named_json(&names, &path, &attr))
+            }
+            Ok((names, path, attr)) => show(&mut out, &names, &path, &attr)?,
             Err(failure) => errors.add(failure)?,
         }
     }
@@ -45,7 +47,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
     errors.end()
 }
 
-fn show(out: &mut Output, names: &mut Names, path: &TreePath, attr: &Attr) -> Result<()> {
+fn show(out: &mut Output, names: &AccountNames, path: &TreePath, attr: &Attr) -> Result<()> {
     let owner = format!("{} ({})", names.user(attr.uid), attr.uid);
     let group = format!("{} ({})", names.group(attr.gid), attr.gid);
     let size = match attr.kind {
@@ -97,6 +99,14 @@ pub fn mode(attr: &Attr) -> String {
         });
     }
     text
+}
+
+/// Like [`to_json`], with the names of the owner and the group.
+pub fn named_json(names: &AccountNames, path: &TreePath, attr: &Attr) -> Value {
+    let mut value = to_json(path, attr);
+    value["user"] = names.user_name(attr.uid).into();
+    value["group"] = names.group_name(attr.gid).into();
+    value
 }
 
 /// Formats attributes as JSON. A path that is not UTF-8 is also given in hexadecimal.

@@ -22,6 +22,7 @@ pub struct WhoHas {
 /// Lists the clients that cache a file.
 pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
     let found = client.admin().who_has(&client.resolve(here, &args.path).await?).await?;
+    let names = super::holders::owner_names(client, &found.persistent_locks).await;
     let state = |holder: &Holder| match holder {
         Holder { writes: true, .. } => "writes",
         Holder { ver, .. } if *ver == found.ver => "current",
@@ -38,7 +39,7 @@ pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
             })
         };
         let lock_line = |holder| {
-            let mut line = super::locks::to_json(holder);
+            let mut line = super::locks::to_json(holder, &names);
             line["session"] = serde_json::Value::Null;
             line["version"] = found.ver.into();
             line["state"] = "locked".into();
@@ -53,7 +54,7 @@ pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
         rows.push(row![holder.ver.to_string(), state(holder), client]);
     }
     for holder in &found.persistent_locks {
-        let lock = super::locks::describe(holder);
+        let lock = super::locks::describe(holder, &names);
         rows.push(row![found.ver.to_string(), "locked", out.name(lock.as_bytes())]);
     }
     out.table(&[Right, Left, Left], &rows)?;

@@ -73,3 +73,18 @@ fn existing_file_gets_its_missing_attributes() {
     assert_eq!(value(&at("copy"), "user.own").as_deref(), Some("mine"));
     assert_eq!(at("copy").metadata().unwrap().ino(), ino, "the data was not copied again");
 }
+
+#[test]
+fn owners_are_shown_and_taken_by_name() {
+    let world = World::new();
+    world.ok("mkdir /d");
+    let stat: serde_json::Value = serde_json::from_str(&world.ok("stat --json /d")).unwrap();
+    let (user, group) = (stat[0]["user"].as_str().unwrap(), stat[0]["group"].as_str().unwrap());
+    world.ok(&format!("chown {user}:{group} /d"));
+    assert!(world.ok("ls -l /").contains(&format!(" {user}  {group} ")));
+    assert!(
+        world.ok(&format!("quota set --user {user} --size 1G")).contains(&format!("user {user}"))
+    );
+    let refused = crate::world::run(&mut world.dfs("chown :no-such-group /d"));
+    assert!(refused.stderr.contains("no group 'no-such-group'"), "{}", refused.stderr);
+}

@@ -3,6 +3,7 @@
 //! This client has no session and no cache. It addresses files by path, retries calls during the
 //! server's grace period, and validates every path that the server returns.
 
+mod accounts;
 mod admin;
 mod bandwidth;
 mod connection;
@@ -13,6 +14,8 @@ mod raw;
 mod resolve;
 mod retries;
 
+#[doc(hidden)]
+pub use accounts::AccountNames;
 pub use admin::Admin;
 pub use bandwidth::Bandwidth;
 pub use data::{

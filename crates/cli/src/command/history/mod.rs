@@ -8,9 +8,8 @@ pub mod versions;
 use crate::args::Table;
 use clap::{Args, Subcommand};
 use dfs_core::time::Timestamp;
-use dfs_paths::client::{Client, history_failure};
+use dfs_paths::client::{AccountNames, Client, history_failure};
 use dfs_paths::failure::{ErrorReporter, Failure, Result};
-use dfs_paths::local::Names;
 use dfs_paths::output::{Left, Output};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
@@ -113,17 +112,28 @@ pub async fn run(client: &Client, args: &History) -> Result<()> {
     if wants_limit && status.as_ref().is_ok_and(|status| !status.limit_snapshots) {
         return Err(Failure::line("the server is too old to limit snapshots").hint("upgrade it"));
     }
-    print(&status.map_err(history_failure)?, args.table)
+    let status = status.map_err(history_failure)?;
+    print(
+        &status,
+        &client.user_names(status.retained.iter().map(|user| user.uid)).await,
+        args.table,
+    )
 }
 
-fn retained_json(user: &v1::RetainedByUser) -> Value {
-    json!({"uid": user.uid, "retained_bytes": user.bytes, "quota_bytes": user.quota_bytes})
+fn retained_json(user: &v1::RetainedByUser, names: &AccountNames) -> Value {
+    json!({
+        "uid": user.uid,
+        "user": names.user_name(user.uid),
+        "retained_bytes": user.bytes,
+        "quota_bytes": user.quota_bytes,
+    })
 }
 
-fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
+fn print(status: &HistoryStatusRep, names: &AccountNames, table: Table) -> Result<()> {
     let mut out = Output::default();
     let switch = |is_on| if is_on { "on" } else { "off" };
     if table.json {
+        let users = status.retained.iter().map(|user| retained_json(user, names));
         out.json(&json!({
             "enabled": status.enabled,
             "automatic": status.automatic,
@@ -135,7 +145,7 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
             "snapshot_bytes": status.snapshot_bytes,
             "trash_bytes": status.trash_bytes,
             "snapshot_limit": status.limit_snapshots,
-            "snapshot_users": Value::from_iter(status.retained.iter().map(retained_json)),
+            "snapshot_users": Value::from_iter(users),
         }))?;
     } else if !status.enabled {
         out.line(
@@ -152,7 +162,6 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
             row!["budget", format!("{used} of {}", text::size(status.budget_bytes))],
             row!["snapshots", text::size(status.snapshot_bytes)],
         ];
-        let mut names = Names::default();
         for user in &status.retained {
             let quota = user.quota_bytes.map(|quota| format!(", quota {}", text::size(quota)));
             let retained =
@@ -200,6 +209,10 @@ async fn restore(
         (done.left_in_trash, "entries of other deletions stay in the trash"),
         (done.purged, "entries were purged and cannot be restored"),
         (done.without_owner, "entries now belong to you: only root can restore their owner"),
+        (
+            done.without_permissions,
+            "entries lack their former group or permissions, which you may not set",
+        ),
     ];
     for (count, remark) in remarks.into_iter().filter(|(count, _)| *count > 0) {
         out.line(&format!("{count} {remark}"))?;
@@ -208,8 +221,14 @@ async fn restore(
     for path in &done.skipped_paths {
         errors.add(Failure::new(text::safe(&absolute(path)), reason))?;
     }
-    if let more @ 1.. = done.skipped.saturating_sub(done.skipped_paths.len() as u64) {
+    let explained = done.left_of_others.saturating_add(done.skipped_paths.len() as u64);
+    if let more @ 1.. = done.skipped.saturating_sub(explained) {
         errors.add(Failure::line(format!("{more} more entries were skipped")))?;
+    }
+    if let count @ 1.. = done.left_of_others {
+        let left = Failure::new(path, format!("{count} entries of other users stay in the trash"));
+        errors
+            .add(left.hint("their owners, the user who removed them, or root can restore them"))?;
     }
     errors.end()
 }

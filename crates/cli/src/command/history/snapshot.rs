@@ -3,9 +3,8 @@
 use super::{Destination, absolute, diff, path_json, restore, time_of};
 use crate::args::Table;
 use clap::{Args, Subcommand};
-use dfs_paths::client::{Client, history_failure};
+use dfs_paths::client::{AccountNames, Client, history_failure};
 use dfs_paths::failure::Result;
-use dfs_paths::local::Names;
 use dfs_paths::output::{Left, Output};
 use dfs_paths::{row, text};
 use dfs_proto::v1::restore_req::Source;
@@ -110,7 +109,8 @@ pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
             if listed.snapshots.is_empty() {
                 client.stat(&client.resolve(here, path).await?).await?;
             }
-            return list(&listed, *table);
+            let names = client.user_names(listed.snapshots.iter().map(|info| info.creator)).await;
+            return list(&listed, &names, *table);
         }
         Action::Diff { path, from, to, table } => {
             let dir = client.resolve(here, path).await?;
@@ -146,20 +146,21 @@ async fn state_name(client: &Client, typed: &str) -> Result<String> {
     }
 }
 
-fn to_json(snapshot: &SnapshotInfo) -> Value {
+fn to_json(snapshot: &SnapshotInfo, names: &AccountNames) -> Value {
     json!({
         "path": path_json(&snapshot.path),
         "name": snapshot.name,
         "time": time_of(snapshot.time).to_string(),
         "uid": snapshot.creator,
+        "user": names.user_name(snapshot.creator),
         "scheduled": snapshot.scheduled,
         "expires": snapshot.expires.map(|time| time_of(Some(time)).to_string()),
         "directory_removed": snapshot.removed,
     })
 }
 
-fn list(listed: &SnapshotsRep, table: Table) -> Result<()> {
-    let (mut out, mut names) = (Output::default(), Names::default());
+fn list(listed: &SnapshotsRep, names: &AccountNames, table: Table) -> Result<()> {
+    let mut out = Output::default();
     let counts = |&ScheduleInfo { hourly, daily, weekly, monthly, .. }: &ScheduleInfo| {
         [("hourly", hourly), ("daily", daily), ("weekly", weekly), ("monthly", monthly)]
     };
@@ -169,7 +170,7 @@ fn list(listed: &SnapshotsRep, table: Table) -> Result<()> {
             Value::from_iter(fields.into_iter().chain([("path", path_json(&info.path))]))
         };
         return out.json(&json!({
-            "snapshots": Value::from_iter(listed.snapshots.iter().map(to_json)),
+            "snapshots": Value::from_iter(listed.snapshots.iter().map(|info| to_json(info, names))),
             "schedules": Value::from_iter(listed.schedules.iter().map(schedule)),
         }));
     }

@@ -4,9 +4,8 @@ use super::{Destination, absolute, path_json, restore, time_of};
 use crate::args::Table;
 use clap::{Args, Subcommand};
 use dfs_core::attr::Kind;
-use dfs_paths::client::{Client, history_failure};
+use dfs_paths::client::{AccountNames, Client, history_failure};
 use dfs_paths::failure::{Failure, Result};
-use dfs_paths::local::Names;
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
@@ -69,7 +68,8 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
             if listed.entries.is_empty() {
                 client.stat(&path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
             }
-            list(&listed, *table)
+            let names = client.user_names(listed.entries.iter().map(|entry| entry.remover)).await;
+            list(&listed, &names, *table)
         }
         Action::Restore { destination, .. } => {
             restore(client, here, &path, Source::Trash(true), destination).await
@@ -78,8 +78,8 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
     }
 }
 
-fn list(listed: &TrashRep, table: Table) -> Result<()> {
-    let (mut out, mut names, mut documents) = (Output::default(), Names::default(), Vec::new());
+fn list(listed: &TrashRep, names: &AccountNames, table: Table) -> Result<()> {
+    let (mut out, mut documents) = (Output::default(), Vec::new());
     let mut rows = vec![row!["REMOVED", "BY", "SPACE", "ENTRIES", "PATH"]];
     for entry in &listed.entries {
         let (kind, time) =
@@ -93,6 +93,7 @@ fn list(listed: &TrashRep, table: Table) -> Result<()> {
             "kind": kind.name(),
             "time": time.to_string(),
             "uid": entry.remover,
+            "user": names.user_name(entry.remover),
             "disk_bytes": entry.bytes,
             "entries": entry.entries,
         }));

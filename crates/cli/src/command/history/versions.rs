@@ -36,14 +36,22 @@ pub async fn run(client: &Client, here: &[u8], args: &Versions) -> Result<()> {
     }
     let listed =
         client.history().versions(VersionsReq { user: None, place: Some(path.place()) }).await;
+    let versions = listed.map_err(history_failure)?.versions;
+    let owners = versions.iter().filter_map(|version| Some(version.attr.as_ref()?.uid));
+    let names = client.user_names(owners.filter(|_| args.table.json)).await;
     let (mut out, mut documents) = (Output::default(), Vec::new());
     let mut rows = vec![row!["VERSION", "MODIFIED", "SIZE", "SOURCE"]];
-    for version in listed.map_err(history_failure)?.versions {
+    for version in versions {
         let attr = convert::need_attr(version.attr).map_err(history_failure)?;
         let (id, source, mtime) = (version.id, version.source, attr.mtime.to_string());
-        documents.push(
-            json!({"id": id, "mtime": mtime, "size": attr.size, "uid": attr.uid, "source": source}),
-        );
+        documents.push(json!({
+            "id": id,
+            "mtime": mtime,
+            "size": attr.size,
+            "uid": attr.uid,
+            "user": names.user_name(attr.uid),
+            "source": source,
+        }));
         let (modified, size) = (text::second(attr.mtime), text::size(attr.size));
         rows.push(row![id, modified, size, out.name(source.as_bytes())]);
     }

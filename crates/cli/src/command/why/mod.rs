@@ -7,7 +7,7 @@ use crate::args::Table;
 use crate::mount_request::request_all;
 use cause::{Cause, ServerState};
 use clap::Args;
-use dfs_paths::client::Client;
+use dfs_paths::client::{AccountNames, Client};
 use dfs_paths::failure::{ErrorReporter, Failure, Result};
 use dfs_paths::mounts::{self, Mount};
 use dfs_paths::output::Output;
@@ -47,6 +47,8 @@ struct BlockedCall {
     cause: Cause,
     /// The persistent locks that the call waits for.
     persistent: Vec<LockHolder>,
+    /// The names of their users.
+    names: AccountNames,
 }
 
 /// Reports blocked processes. `named` is the server that the user specified, if any.
@@ -98,12 +100,25 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Ve
     }
     let inos = blocked.iter().map(|(_, call, _)| call.ino).collect();
     let server_state = query_server(mount, waiting.session, waiting.silent_ms, inos).await;
+    let names = Box::pin(lock_owners(mount, &server_state)).await;
     let with_cause = |(process, call, path)| {
         let cause = cause::cause(&call, &server_state);
         let persistent = persistent_locks(&call, &cause, &server_state);
-        BlockedCall { cause, persistent, process, call, path }
+        BlockedCall { cause, persistent, names: names.clone(), process, call, path }
     };
     blocked.into_iter().map(with_cause).collect()
+}
+
+/// The names of the users that own persistent locks.
+async fn lock_owners(mount: &Mount, server_state: &ServerState) -> AccountNames {
+    if let ServerState::Available { locks, .. } = server_state
+        && locks.iter().any(|lock| lock.persistent.is_some())
+        && let Ok(client) = Client::connect(&mount.source.server, "why").await
+    {
+        let holders = locks.iter().flat_map(|lock| &lock.persistent);
+        return super::holders::owner_names(&client, holders).await;
+    }
+    AccountNames::default()
 }
 
 /// The persistent locks that a call waits for. Record lock requests never wait for them.
@@ -185,12 +200,15 @@ fn print(blocked: &[BlockedCall], about: &Subject<'_>, table: Table) -> Result<(
 
 impl BlockedCall {
     fn text(&self) -> String {
-        let locks =
-            self.persistent.iter().map(|lock| format!("; {}", super::locks::describe(lock)));
+        let locks = self
+            .persistent
+            .iter()
+            .map(|lock| format!("; {}", super::locks::describe(lock, &self.names)));
         format!("{}{}", self.cause, locks.collect::<String>())
     }
 
     fn json(&self) -> Value {
+        let locks = self.persistent.iter().map(|lock| super::locks::to_json(lock, &self.names));
         json!({
             "pid": self.process.pid,
             "thread": self.call.tid,
@@ -202,7 +220,7 @@ impl BlockedCall {
             "waits_for": self.cause.kind(),
             "whom": self.cause.blockers(),
             "text": self.text(),
-            "persistent_locks": self.persistent.iter().map(super::locks::to_json).collect::<Value>(),
+            "persistent_locks": locks.collect::<Value>(),
         })
     }
 }
