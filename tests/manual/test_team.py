@@ -125,7 +125,9 @@ def mount_at_boot(team: Team, desktop: Machine, number: int) -> None:
 def check_departure(team: Team, bobs_browser: Browser) -> None:
     """Check that Bob has lost all access, and that the others continue with his files."""
     team.bob.refused("dfs cat /project/plan.txt", "revoked")
-    team.bob.refused("touch /mnt/dfs/project/late.txt", "not permitted")
+    # A mount can complete a call early until it notices.
+    team.bob.eventually("! touch /mnt/dfs/project/late.txt")
+    team.server.type("test ! -e /mnt/dfs/project/late.txt")
     bobs_browser.refused("files/project/plan.txt", 401)
     assert team.alice.type("cat ~/dfs/home/bob/diary.txt") == "Diary\n"
     team.alice.type("echo Alice >>~/dfs/project/results/run.txt")
@@ -159,4 +161,6 @@ def test_team_guide(network: Network) -> None:
     server.run(departure)
     check_departure(team, bobs_browser)
     assert guest.request("files/run.txt") == "43\n"
+    server.type("dfs-server revoke --user alice --data /srv/dfs")
+    guest.refused("files/run.txt", 401)
     page.assert_complete()
