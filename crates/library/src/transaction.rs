@@ -5,6 +5,7 @@ use crate::path::{follow, require_name, split};
 use crate::session::{DIR_MODE, FILE_MODE, Session};
 use dfs_client::interrupt;
 use dfs_client::rpc::transaction::{self, Content};
+use dfs_core::attr::NewMode;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
@@ -82,7 +83,10 @@ impl Transaction {
     }
 
     fn store(&mut self, path: &Path, content: Content) -> Result<()> {
-        let new = NewContent { mode: Some(FILE_MODE & !umask()), ..NewContent::default() };
+        let new = NewContent {
+            mode: Some(NewMode { mode: FILE_MODE, umask: umask() }.pack()),
+            ..NewContent::default()
+        };
         let place = self.resolve(path, true)?;
         self.all.store(place, new, content);
         Ok(())
@@ -90,7 +94,7 @@ impl Transaction {
 
     /// Creates a directory.
     pub fn create_dir(&mut self, path: impl AsRef<Path>) -> Result<()> {
-        let mode = DIR_MODE & !umask();
+        let mode = NewMode { mode: DIR_MODE, umask: umask() }.pack();
         self.change(path.as_ref(), What::MakeDir(mode))
     }
 

@@ -5,8 +5,8 @@
 
 use crate::{local, text};
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
-use dfs_core::attr::S_ISGID;
-use rustix::fs::{Gid, XattrFlags, getxattr, removexattr, setxattr};
+use dfs_core::attr::{S_ISGID, S_ISVTX};
+use rustix::fs::{Gid, XattrFlags, getxattr, lgetxattr, removexattr, setxattr};
 use rustix::io::Errno;
 use std::fmt::Display;
 use std::fs::{Metadata, Permissions};
@@ -19,17 +19,32 @@ const ACL_MAX: usize = 65_536;
 
 /// The ACL of a copy that gets the mode of its source; see [`Acl::with_copied_mode`]. Warns if an
 /// entry loses a permission.
-pub(crate) fn acl_with_mode(acl: &Acl, mode: u32, copy: impl Display) -> Vec<u8> {
+fn acl_with_mode(acl: &Acl, mode: u32, copy: impl Display) -> Vec<u8> {
+    warn_of_removed_permissions(acl, mode, copy);
+    acl.with_copied_mode(mode).encode()
+}
+
+/// Warns if an entry of `acl` loses a permission when a copy gets `mode`.
+pub(crate) fn warn_of_removed_permissions(acl: &Acl, mode: u32, copy: impl Display) {
     let (copied, mut plain) = (acl.with_copied_mode(mode), acl.clone());
     plain.set_mode(mode);
     if copied != plain {
         eprintln!("dfs: {copy}: removed the permissions from its ACL that the mask had disabled");
     }
-    copied.encode()
 }
 
-/// Gives an existing copy the mode of its source. Follows links.
+/// Whether a file has an ACL. Does not follow links.
+#[doc(hidden)]
+pub fn has_acl(file: &Path, is_directory: bool) -> bool {
+    let has = |name: &[u8]| lgetxattr(file, name, &mut [0_u8; 0][..]).is_ok();
+    has(ACL_ACCESS) || is_directory && has(ACL_DEFAULT)
+}
+
+/// Gives an existing copy the mode of its source. A directory keeps its set-group-ID and sticky
+/// bits. Follows links.
 pub fn set_copied_mode(copy: &Path, mode: u32) -> io::Result<()> {
+    let old = copy.metadata()?;
+    let mode = if old.is_dir() { mode | old.mode() & (S_ISGID | S_ISVTX) } else { mode };
     if let Some(acl) = read_acl(copy, ACL_ACCESS)? {
         write_acl(copy, &acl_with_mode(&acl, mode, shown(copy)))?;
     }

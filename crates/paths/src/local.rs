@@ -1,5 +1,6 @@
 //! Local system queries: the caller's identity, user and group names, and holes in files.
 
+use dfs_core::attr::NewMode;
 use dfs_core::{Code, errno};
 use nix::fcntl::OFlag;
 use nix::unistd::{Gid, Group, Uid, User, Whence, lseek};
@@ -8,6 +9,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// The state of this process (proc(5)).
 const STATUS: &str = "/proc/self/status";
@@ -48,13 +50,30 @@ pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// The permissions of a new directory under the umask of this process.
-pub fn directory_mode() -> u32 {
-    // The umask(2) call reads the mask only by changing it, which would affect other threads.
+/// The umask of this process. The umask(2) call reads it only by changing it, which would affect
+/// other threads.
+static UMASK: LazyLock<u32> = LazyLock::new(|| {
     let status = std::fs::read(STATUS).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let mask = status.lines().find_map(|line| line.strip_prefix("Umask:"));
-    0o777 & !mask.and_then(|mask| u32::from_str_radix(mask.trim(), 8).ok()).unwrap_or(0o022)
+    mask.and_then(|mask| u32::from_str_radix(mask.trim(), 8).ok()).unwrap_or(0o022)
+});
+
+/// The permissions of a new directory under the umask of this process.
+pub fn directory_mode() -> u32 {
+    0o777 & !*UMASK
+}
+
+/// The mode with which to request a directory as mkdir(1) does; see [`NewMode::pack`].
+#[doc(hidden)]
+pub fn requested_directory_mode() -> u32 {
+    NewMode { mode: 0o777, umask: *UMASK }.pack()
+}
+
+/// The mode with which to repeat the creation of a local entry; see [`NewMode::inferred`].
+#[doc(hidden)]
+pub fn requested_mode(mode: u32) -> u32 {
+    NewMode::inferred(mode, *UMASK).pack()
 }
 
 /// The directory for large temporary files.

@@ -117,7 +117,7 @@ pub async fn rm(client: &Client, here: &[u8], args: &Rm) -> Result<()> {
 pub async fn mkdir(client: &Client, here: &[u8], args: &Mkdir) -> Result<()> {
     let mut errors = ErrorReporter::new();
     // As with mkdir(1), the owner can create entries in the directories on the way.
-    let mode = Some(local::directory_mode() | if args.parents { 0o300 } else { 0 });
+    let mode = Some(local::requested_directory_mode() | if args.parents { 0o300 } else { 0 });
     for written in &args.paths {
         let made = async {
             for dir in path::traversed_directories(written.as_bytes()).filter(|_| args.parents) {

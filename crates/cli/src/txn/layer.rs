@@ -15,9 +15,9 @@ use dfs_core::attr::{MODE_MASK, S_ISGID, SetAttr};
 use dfs_core::time::Timestamp;
 use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::TreePath;
-use dfs_paths::text;
 use dfs_paths::transfer::replace::temporary_name;
 use dfs_paths::xattrs::Xattrs;
+use dfs_paths::{local, text};
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
@@ -96,6 +96,11 @@ impl Layer<'_> {
         }
         walk.protect(top, &now);
         Ok(walk)
+    }
+
+    /// The mode to request for a new entry. Only overlayfs has applied default ACLs to it.
+    fn requested(&self, mode: u32) -> u32 {
+        if self.linked.is_some() { local::requested_mode(mode) } else { mode }
     }
 
     fn place(&self, path: &Path) -> Place {
@@ -321,7 +326,7 @@ impl Walk<'_> {
         let parent = self.layer.upper.join(path).with_file_name("");
         // Creating a directory takes this bit from the parent, not from the mode.
         let own_setgid = (mode ^ parent.metadata().at_path(&parent)?.mode()) & S_ISGID != 0;
-        self.change(path, What::MakeDir(mode | OWNER_ALL));
+        self.change(path, What::MakeDir(self.layer.requested(mode | OWNER_ALL)));
         let set =
             SetAttr { mode: own_setgid.then_some(mode | OWNER_ALL), ..changed_attrs(new, None) };
         self.set_attributes(path, set);
@@ -405,8 +410,9 @@ impl Walk<'_> {
         if keeps_data {
             self.set_attributes(path, with_mtime(new, set));
         } else {
+            let requested = self.layer.requested(mode);
             let content = NewContent {
-                mode: Some(if needs_write { mode | OWNER_WRITE } else { mode }),
+                mode: Some(if needs_write { mode | OWNER_WRITE } else { requested }),
                 set: Some(set_attr_to(&with_mtime(new, set))),
                 ..NewContent::default()
             };

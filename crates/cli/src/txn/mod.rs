@@ -23,7 +23,7 @@ use dfs_paths::{local, mounts, text};
 use dfs_proto::call::Reply;
 use layer::{Baseline, Layer};
 use overlay::Server;
-use plan::{Plan, Refusal};
+use plan::Refusal;
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::io::Read;
@@ -89,11 +89,7 @@ pub async fn file(client: &Client, here: &[u8], file: &Path) -> Result<()> {
     };
     read.at_path(file)?;
     let name = if file == Path::new("-") { "standard input".into() } else { text::shown(file) };
-    let mut plan = Plan::default();
-    for line in script::parse(&name, &input, here)? {
-        line.add_to(&mut plan, client).await?;
-    }
-    Ok(plan.commit(client).await?)
+    script::execute(&script::parse(&name, &input, here)?, client).await
 }
 
 /// The state of the server before a command starts in the mounted directory `at`.

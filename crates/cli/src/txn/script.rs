@@ -2,24 +2,27 @@
 
 use super::plan::Plan;
 use dfs_client::rpc::transaction::Content;
-use dfs_core::attr::{Kind, MODE_MASK, SetAttr, SetTime};
+use dfs_core::Code;
+use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr, SetTime};
 use dfs_core::name::Name;
 use dfs_paths::client::Client;
 use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::{self, TreePath};
 use dfs_paths::transfer::mtime;
+use dfs_paths::transfer::omission::Omission;
 use dfs_paths::{local, text};
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::NewContent;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 /// One condition or change.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Line {
     /// File name, line number and text, for errors.
     label: String,
@@ -27,7 +30,7 @@ pub struct Line {
     action: Action,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Action {
     Demand(Expected),
     Put(PathBuf),
@@ -77,7 +80,9 @@ fn parse_words(words: &[&[u8]], here: &[u8]) -> Result<(TreePath, Action), Strin
             (any(path)?, Action::Demand(Expected::Version(version)))
         }
         [b"put", local, path] => (file(path)?, Action::Put(OsStr::from_bytes(local).into())),
-        [b"mkdir", path] => (named(path)?, Action::Change(What::MakeDir(local::directory_mode()))),
+        [b"mkdir", path] => {
+            (named(path)?, Action::Change(What::MakeDir(local::requested_directory_mode())))
+        }
         [b"rm", path] => (named(path)?, Action::Change(What::Remove(true))),
         [b"mv", from, to] => (named(from)?, Action::Move(named(to)?)),
         [b"ln", b"-s", target, path] => {
@@ -98,9 +103,56 @@ fn number(digits: &[u8], radix: u32) -> Option<u64> {
     u64::from_str_radix(str::from_utf8(digits).ok()?, radix).ok()
 }
 
+/// Executes the lines atomically. Only the server knows which files the caller owns, so the
+/// transaction is repeated without the modes that it has refused.
+pub async fn execute(lines: &[Line], client: &Client) -> Result<()> {
+    let mut modes = CopiedModes::default();
+    loop {
+        let mut plan = Plan::default();
+        for line in lines {
+            line.clone().add_to(&mut plan, client, &mut modes).await?;
+        }
+        let Err(refusal) = plan.commit(client).await else { break };
+        let label = refusal.label.as_ref().filter(|_| refusal.error.code == Code::NotPermitted);
+        let owner = label.and_then(|label| modes.optional.get(label));
+        if !owner.is_some_and(|owner| modes.other_users.insert(*owner)) {
+            return Err(refusal.into());
+        }
+    }
+    modes.skipped.into_iter().for_each(|label| Omission::OwnerOnly.report(label));
+    Ok(())
+}
+
+/// Decides which files that `put` replaces get the mode of their source.
+#[derive(Default)]
+struct CopiedModes {
+    /// The owners of the files whose mode may be left as it is, by the label of the line.
+    optional: HashMap<String, u32>,
+    /// The owners that are known not to be the caller.
+    other_users: BTreeSet<u32>,
+    /// The label of the first line whose mode is skipped.
+    skipped: Option<String>,
+}
+
+impl CopiedModes {
+    /// Whether to give `old` this mode. Private data is never stored in a more readable file.
+    fn must_set(&mut self, label: &str, old: &Attr, mode: u32) -> bool {
+        let (differs, restricts) = ((old.mode ^ mode) & 0o777 != 0, old.mode & !mode & 0o044 != 0);
+        if !differs || restricts {
+            return differs;
+        }
+        self.optional.insert(label.to_owned(), old.uid);
+        let is_skipped = self.other_users.contains(&old.uid);
+        if is_skipped {
+            self.skipped.get_or_insert_with(|| label.to_owned());
+        }
+        !is_skipped
+    }
+}
+
 impl Line {
     /// Adds the line to a transaction.
-    pub async fn add_to(self, plan: &mut Plan, client: &Client) -> Result<()> {
+    async fn add_to(self, plan: &mut Plan, client: &Client, modes: &mut CopiedModes) -> Result<()> {
         let Line { label, path, action } = self;
         // The transaction itself reports a path that cannot be looked up.
         let current = async || client.lookup(&path).await.ok().flatten().map(|entry| entry.attr);
@@ -122,7 +174,7 @@ impl Line {
                 }
                 std::fs::File::open(&local).about(&label)?;
                 let mode = meta.permissions().mode() & MODE_MASK;
-                let differs = current().await.is_some_and(|old| (old.mode ^ mode) & 0o777 != 0);
+                let differs = current().await.is_some_and(|old| modes.must_set(&label, &old, mode));
                 let set = SetAttr {
                     mtime: Some(SetTime::To(mtime(&meta))),
                     mode: differs.then_some(mode),

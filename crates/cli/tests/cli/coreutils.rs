@@ -261,7 +261,9 @@ fn adapt_copy(sources: &mut [PathBuf], target: &Path, is_link: bool, server: &Pa
 
 /// The tree of a case on the server.
 fn served(world: &World, number: usize) -> Tree {
-    world.ok(&format!("get /{number} copy-{number}"));
+    let output = run(&mut world.dfs(&format!("get /{number} copy-{number}")));
+    let has_only_notices = output.stderr.lines().all(|line| line.contains("its hard links"));
+    assert!(output.code == 0 && has_only_notices, "{output:?}");
     tree(&world.base_dir.join(format!("copy-{number}")))
 }
 

@@ -4,7 +4,8 @@ use super::{Paths, Place, User, not_found};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op;
 use crate::nameserver::session::ephemeral::EphemeralSession;
-use dfs_core::attr::{Attr, Kind, SetAttr};
+use dfs_core::access::{EXEC, Openers, WRITE, may_remove_entry};
+use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -68,7 +69,7 @@ impl Paths {
         name: &Name,
         mode: u32,
     ) -> Result<Attr> {
-        let mode = op::new_mode(mode);
+        let mode = NewMode::unpack(mode);
         let mkdir = op::Mkdir { dir, name: name.clone(), mode, made: None };
         self.change(session, Mutation::new(mkdir)).await
     }
@@ -165,7 +166,14 @@ impl Paths {
             while let Some((dir, name, attr)) = stack.last() {
                 let (dir, name, attr) = (*dir, name.clone(), attr.clone());
                 if attr.kind == Kind::Directory && recursive {
-                    let (files, left) = self.remove_files(&session, attr.ino).await?;
+                    let (files, left) = match self.remove_files(&session, attr.ino).await {
+                        // As with rm(1), an empty directory need not be readable.
+                        Err(error) if error.code == Code::AccessDenied => {
+                            require_empty(&self.reread(&session, attr.ino).await?, error)?;
+                            (0, None)
+                        }
+                        listed => listed?,
+                    };
                     removed += files;
                     if let Some(directory) = left {
                         stack.push(directory);
@@ -232,23 +240,39 @@ impl Paths {
             return self.change(session, Mutation::new(rmdir)).await.map(drop);
         }
         let unlink = Mutation::new(op::Unlink { dir, name, at: None });
-        self.unlink(session, attr, unlink).await
+        self.unlink(session, dir, attr, unlink).await
     }
 
-    /// Removes a non-directory. For a regular file, first waits for its writers.
+    /// Removes a non-directory from `dir`. For a regular file, first waits for its writers.
     pub(super) async fn unlink(
         &self,
         session: &EphemeralSession,
+        dir: Ino,
         attr: &Attr,
         unlink: Mutation,
     ) -> Result<()> {
-        if attr.kind != Kind::File {
+        // A caller that may not remove the file must not disturb its writers.
+        if attr.kind != Kind::File || !Box::pin(self.may_remove(session, dir, attr)).await? {
             return self.change(session, unlink).await.map(drop);
         }
-        let ino = attr.ino;
-        let removed = session
-            .retry(|caller| self.server.writer.mutate_under_lease(caller, ino, unlink.clone()));
+        let removed = session.retry(|mut caller| {
+            // The directory decides, so the lease needs no permission on the file.
+            caller.who.openers = Openers::Anybody;
+            self.server.writer.mutate_under_lease(caller, attr.ino, unlink.clone())
+        });
         removed.await.map(drop)
+    }
+
+    /// Whether the caller owns a file or may remove it from `dir`. The removal checks again.
+    async fn may_remove(&self, session: &EphemeralSession, dir: Ino, file: &Attr) -> Result<bool> {
+        let who = session.caller().who;
+        if who.owns(file) {
+            return Ok(true);
+        }
+        let reader = &self.server.reader;
+        let access = |caller| async move { reader.access(&caller, dir, WRITE | EXEC) };
+        session.retry(access).await?;
+        Ok(may_remove_entry(&who, &self.reread(session, dir).await?, file))
     }
 
     /// Executes a change and returns the attributes of its inode.
@@ -262,6 +286,11 @@ impl Paths {
         let nothing = || FsError::new(Code::Io, "the change returned no attributes");
         applied.outcome.object.ok_or_else(nothing)
     }
+}
+
+/// Fails with `error` if a directory has entries.
+fn require_empty(dir: &Attr, error: FsError) -> Result<()> {
+    if dir.size == 0 { Ok(()) } else { Err(error) }
 }
 
 /// A directory entry: its parent, name and attributes.

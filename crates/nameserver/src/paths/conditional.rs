@@ -46,7 +46,7 @@ impl Paths {
             }
             let op = op::Unlink { dir, name: name.clone(), at: None };
             let removal = Mutation::new(ConditionalRemove { op, dir, name, ino, version });
-            self.unlink(&session, &found, removal).await
+            self.unlink(&session, dir, &found, removal).await
         };
         self.explain(user, &[place], result.await).await
     }

@@ -5,11 +5,11 @@ use crate::nameserver::data::charge::Charge;
 use crate::nameserver::data::guards::LeaseGuard;
 use crate::nameserver::data::stream::{UploadStream, UploadedData};
 use crate::nameserver::data::write::FileChange;
-use crate::nameserver::op::{Commit, MakeFile, Precondition, new_mode, target_changed};
+use crate::nameserver::op::{Commit, MakeFile, Precondition, target_changed};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use dfs_core::access::{EXEC, Privilege, WRITE};
-use dfs_core::attr::{Attr, Kind, S_ISGID, SetAttr, SetTime};
+use dfs_core::attr::{Attr, Kind, NewMode, S_ISGID, SetAttr, SetTime};
 use dfs_core::extent::Extent;
 use dfs_core::file_lock::Token;
 use dfs_core::name::Name;
@@ -281,7 +281,7 @@ impl Paths {
                     who,
                     dir,
                     name,
-                    mode: new_mode(how.mode),
+                    mode: NewMode::unpack(how.mode),
                     at: self.server.clock.wall(),
                     changed_at: None,
                     commit,

@@ -2,14 +2,15 @@
 
 use super::connection::{body, next_reply};
 use super::{Client, Entry, entry_of, path_of};
-use crate::copy_access::acl_with_mode;
+use crate::copy_access::warn_of_removed_permissions;
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
 use dfs_client::rpc::transaction::Transaction;
-use dfs_core::access::{ACL_ACCESS, Acl};
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::identity::Identity;
+use dfs_core::new_inode::Original;
 use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
 use dfs_core::{Code, Result};
 use dfs_proto::call::Reply;
@@ -157,12 +158,46 @@ impl Client {
         let Some((_, acl)) = all.iter().find(|(name, _)| name == ACL_ACCESS) else {
             return self.set_mode(path, mode).await;
         };
-        let value = acl_with_mode(&Acl::decode(acl)?, mode, path).into();
+        let acl = Acl::decode(acl)?;
+        let value = acl.with_copied_mode(mode).encode().into();
         let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
         let mut changes = Transaction::default();
         changes.change(path.place(), What::SetXattr(Xattr { name: ACL_ACCESS.into(), value }));
         changes.change(path.place(), What::Set(convert::set_attr_to(&set)));
-        self.transact(changes).await?.into_result().map(drop)
+        self.transact(changes).await?.into_result()?;
+        warn_of_removed_permissions(&acl, mode, path);
+        Ok(())
+    }
+
+    /// Gives the new inode `new` the group and the ACLs of `original`, and as much of `mode` as
+    /// admits no further user; see [`Original::acl_for`].
+    #[doc(hidden)]
+    pub async fn derive_permissions(
+        &self,
+        new: &Attr,
+        original: &Original,
+        mode: u32,
+    ) -> Result<()> {
+        let apply = |gid: u32| {
+            let (acl, mut changes) = (original.acl_for(new.uid, gid, mode), Transaction::default());
+            let special = if original.is_directory { original.mode & !0o777 } else { 0 };
+            let set =
+                SetAttr { gid: Some(gid), mode: Some(special | acl.mode()), ..SetAttr::default() };
+            changes.change(place_of(new), What::Set(convert::set_attr_to(&set)));
+            for (name, acl) in
+                [(ACL_ACCESS, Some(&acl)), (ACL_DEFAULT, original.default_acl.as_ref())]
+            {
+                let set = |acl: &Acl| Xattr { name: name.into(), value: acl.encode().into() };
+                let what = acl.map(set).map_or(What::RemoveXattr(name.into()), What::SetXattr);
+                changes.change(place_of(new), what);
+            }
+            async move { self.transact(changes).await?.into_result().map(drop) }
+        };
+        match apply(original.gid).await {
+            // The caller is not in that group.
+            Err(error) if error.code == Code::NotPermitted => apply(new.gid).await,
+            applied => applied,
+        }
     }
 
     /// Changes attributes of an inode, even if it has been renamed.

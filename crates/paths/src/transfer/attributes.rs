@@ -4,14 +4,16 @@
 //! ACLs are not copied, because a later copy could not tell them from those of the destination.
 
 use super::exposure::{Owner, SHARED};
+use super::omission::Omission;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
-use crate::local;
 use crate::path::TreePath;
 use crate::xattrs::{self, Xattrs};
-use dfs_core::access::{ACL_ACCESS, Acl};
+use crate::{local, text};
+use dfs_core::access::{ACL_ACCESS, Acl, is_acl};
 use dfs_core::attr::Attr;
 use dfs_core::{Code, FsError, errno};
+use std::fmt::Display;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -66,9 +68,10 @@ impl Attributes {
 
     /// Reads the attributes of a local file.
     pub fn read_local(path: &Path, local: &Metadata) -> Result<Attributes> {
-        let is_wanted = |name: &[u8]| name.starts_with(xattrs::USER) || name == ACL_ACCESS;
+        let is_wanted = |name: &[u8]| name.starts_with(xattrs::USER) || is_acl(name);
         let xattrs = xattrs::read_matching(path, is_wanted)
             .map_err(|error| Failure::of_local(path, &attribute_error(XATTRS, &error)))?;
+        report_acl(&xattrs, text::shown(path));
         Ok(Attributes::new(xattrs, owner(local.uid(), local.gid())))
     }
 
@@ -80,7 +83,10 @@ impl Attributes {
     ) -> (Attributes, Result<()>) {
         let owner = owner(attr.uid, attr.gid);
         match Box::pin(client.xattrs_and_acls_of(attr)).await {
-            Ok(all) => (Attributes::new(all, owner), Ok(())),
+            Ok(all) => {
+                report_acl(&all, path);
+                (Attributes::new(all, owner), Ok(()))
+            }
             Err(error) => (Attributes::unknown(owner), Err(refused(path, XATTRS, &error))),
         }
     }
@@ -143,6 +149,21 @@ impl Attributes {
             Err(error) if error.code == Code::NotPermitted => Ok(()),
             owned => owned.map_err(|error| refused(path, OWNER, &error)),
         }
+    }
+}
+
+/// Reports an ACL among the attributes of a source.
+fn report_acl(xattrs: &Xattrs, source: impl Display) {
+    if xattrs.iter().any(|(name, _)| is_acl(name)) {
+        Omission::Acl.report(source);
+    }
+}
+
+/// The same for a source on the server whose attributes the copy does not need.
+pub(super) async fn report_remote_acl(client: &Client, path: &TreePath, source: &Attr) {
+    if source.has_xattrs && !Omission::Acl.is_reported() {
+        // The copy reports a source that cannot be read.
+        report_acl(&Box::pin(client.xattrs_and_acls_of(source)).await.unwrap_or_default(), path);
     }
 }
 

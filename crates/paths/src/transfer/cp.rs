@@ -1,6 +1,8 @@
 //! `dfs cp`: server-side copies. No file data passes through this machine.
 
+use super::attributes::report_remote_acl;
 use super::exposure::{Exposure, key};
+use super::omission::{HardLinks, Omission};
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, destination_kind, directory_mode, is_directory, same_file};
@@ -22,7 +24,8 @@ pub async fn run(
     let to = client.resolve(here, to).await?;
     let there = client.find(&to).await?;
     let (pool, targets) = (CopyPool::new(ErrorReporter::new()), Targets::default());
-    let mut copying = Copier { client, recursive, pool, targets, exposure: Exposure::default() };
+    let (exposure, hard_links) = Default::default();
+    let mut copying = Copier { client, recursive, pool, targets, exposure, hard_links };
     for written in sources {
         copying.exposure = Exposure::default();
         let copied = copying.add(here, written, &to, there.as_ref(), sources.len()).await;
@@ -37,6 +40,7 @@ struct Copier<'c> {
     pool: CopyPool,
     targets: Targets,
     exposure: Exposure,
+    hard_links: HardLinks,
 }
 
 impl Copier<'_> {
@@ -98,6 +102,7 @@ impl Copier<'_> {
             known.extend(found.into_iter().map(|entry| (entry.path.clone(), entry)));
         }
         if !exists || path::last_name(&from.written).is_some() {
+            report_remote_acl(self.client, from, &source.attr).await;
             self.dir(to, source, there.as_ref()).await?;
         }
         // Finish the listing first: it could otherwise include the new copies.
@@ -124,6 +129,7 @@ impl Copier<'_> {
             let there = known.remove(&entry.path);
             let copied = match entry.attr.kind {
                 Kind::Directory => {
+                    report_remote_acl(self.client, &from, &entry.attr).await;
                     self.dir(&to, entry, there.as_ref()).await.inspect_err(|_| refused.push(to))
                 }
                 _ => self.add_entry(&from, entry, to, there).await,
@@ -157,6 +163,7 @@ impl Copier<'_> {
         if let Some(there) = &there {
             same_file::refuse(self.client, from, source, &to, there).await?;
         }
+        self.hard_links.add((0, source.attr.ino.0), source.attr.nlink.into(), from);
         let mode = source.attr.mode & !self.exposure.withheld(&key(&to));
         let (client, from, new) = (self.client.clone(), from.clone(), source.attr.clone());
         let copy = copy(client, from, new, to, mode, there.map(|there| there.attr));
@@ -177,6 +184,7 @@ async fn copy(
         (old.kind, old.size, &old.link_target) == (new.kind, new.size, &new.link_target)
             && (is_link || old.mtime == new.mtime)
     };
+    report_remote_acl(&client, &from, &new).await;
     match old.take_if(is_same) {
         Some(_) if is_link => Ok(()),
         Some(mut same) => replace::set_permissions(&client, &to, &mut same, mode).await,
@@ -187,7 +195,11 @@ async fn copy(
                 target = target.with_mode(&client, mode).await?;
             }
             let copied = client.copy(&from, &target.path).await.map(|entry| entry.attr);
-            target.end(&client, copied).await.map(drop)
+            let copy = target.end(&client, copied).await?;
+            if !is_link && old.is_some() && copy.mtime != new.mtime {
+                Omission::OwnerOnly.report(&to);
+            }
+            Ok(())
         }
     }
 }

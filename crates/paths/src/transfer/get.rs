@@ -3,6 +3,7 @@
 use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
 use super::exposure::{Exposure, comparable};
+use super::omission::HardLinks;
 use super::partial::{AbandonedFiles, set_mtime};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
@@ -36,6 +37,7 @@ struct Plan {
     targets: Targets,
     abandoned: AbandonedFiles,
     exposure: Exposure,
+    hard_links: HardLinks,
 }
 
 /// A server entry and its local destination.
@@ -203,6 +205,7 @@ impl Plan {
         if there.as_ref().is_some_and(Metadata::is_dir) {
             return Err(Failure::new(text::shown(&to), "is a directory"));
         }
+        self.hard_links.add((0, attr.ino.0), attr.nlink.into(), &from);
         let withheld = self.exposure.withheld(&to);
         if attr.kind == Kind::Symlink {
             self.links.push(Original { from, to, attr: attr.clone(), withheld });

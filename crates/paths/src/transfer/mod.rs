@@ -8,6 +8,8 @@ pub mod cp;
 mod download;
 mod exposure;
 pub mod get;
+#[doc(hidden)]
+pub mod omission;
 pub mod partial;
 pub mod put;
 mod reading;

@@ -2,6 +2,7 @@
 
 use super::attributes::{Attributes, owner};
 use super::exposure::{Exposure, comparable, key};
+use super::omission::{HardLinks, Omission};
 use super::reading::{self, Version};
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
@@ -37,6 +38,7 @@ struct Plan<'c> {
     errors: ErrorReporter,
     targets: Targets,
     exposure: Exposure,
+    hard_links: HardLinks,
 }
 
 /// A local directory and its destination.
@@ -75,8 +77,8 @@ pub async fn run(client: &Client, here: &[u8], sources: &[PathBuf], to: &OsStr) 
     let to = client.resolve(here, to).await?;
     let there = client.find(&to).await?;
     let (errors, targets) = (ErrorReporter::new(), Targets::default());
-    let exposure = Exposure::default();
-    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets, exposure };
+    let (exposure, hard_links) = Default::default();
+    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets, exposure, hard_links };
     for from in sources {
         plan.exposure = Exposure::default();
         let planned = Box::pin(plan.add(from, &to, there.as_ref(), sources.len())).await;
@@ -233,6 +235,7 @@ impl Plan<'_> {
         to: TreePath,
         there: Option<&Entry>,
     ) -> Result<()> {
+        self.hard_links.add((local.dev(), local.ino()), local.nlink(), text::shown(&from));
         if local.is_symlink() {
             let link = self.link(&from, &to, there).await?;
             return Attributes::read_local(&from, &local)?
@@ -377,6 +380,9 @@ async fn upload(
         client.transfers().store_announced(to, header, Some(announced), read, retries).await;
     let (sent, progress) = joined(reading.await);
     progress.end(stored.is_ok());
+    if stored.as_ref().is_ok_and(|entry| entry.attr.mtime != mtime) {
+        Omission::OwnerOnly.report(to);
+    }
     // Report a local error first: it is the cause of an incomplete upload.
     match sent {
         Err(error) => Ok(Err(error)),

@@ -1,9 +1,12 @@
 //! Replaces an existing entry on the server with a copy.
 
+use super::omission::Omission;
 use crate::client::{Client, Entry, NewFile};
 use crate::failure::{Failure, Result};
-use crate::path::TreePath;
+use crate::path::{self, TreePath};
 use bytes::Bytes;
+use dfs_core::Code;
+use dfs_core::access::{ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, Kind, S_ISGID};
 use dfs_core::sync::SyncedAttrs;
 use std::hash::{BuildHasher, RandomState};
@@ -111,20 +114,39 @@ impl Replacement {
     }
 }
 
-/// Gives a file these permissions, unless it has them.
+/// Gives a file these permissions, unless it has them or belongs to another user. It gains none
+/// that a default ACL denies to a new copy.
 pub(crate) async fn set_permissions(
     client: &Client,
     path: &TreePath,
     attr: &mut Attr,
     mode: u32,
 ) -> Result<()> {
-    if attr.mode & PERMISSIONS != mode {
-        let subject = format!("{path}: copied without its permissions");
-        let set = Box::pin(client.set_copied_mode(path, mode)).await;
-        set.map_err(|error| Failure::of_server(subject, &error))?;
-        attr.mode = mode;
+    let mode = match mode & !attr.mode {
+        0 => mode,
+        _ => mode & (attr.mode | Box::pin(inheritable_permissions(client, path)).await),
+    };
+    if attr.mode & PERMISSIONS == mode {
+        return Ok(());
+    }
+    match Box::pin(client.set_copied_mode(path, mode)).await {
+        Ok(()) => attr.mode = mode,
+        Err(error) if error.code == Code::NotPermitted => Omission::OwnerOnly.report(path),
+        Err(error) => {
+            let subject = format!("{path}: copied without its permissions");
+            return Err(Failure::of_server(subject, &error));
+        }
     }
     Ok(())
+}
+
+/// The permissions that the default ACL of its directory leaves a new file at `path`.
+async fn inheritable_permissions(client: &Client, path: &TreePath) -> u32 {
+    let directory = TreePath::new(b"", path::split(&path.absolute()).0);
+    // The caller need not be able to read the directory.
+    let xattrs = client.xattrs_and_acls(&directory).await.unwrap_or_default();
+    let default = xattrs.iter().find(|(name, _)| name == ACL_DEFAULT);
+    default.and_then(|(_, acl)| Acl::decode(acl).ok()).map_or(PERMISSIONS, |acl| acl.mode())
 }
 
 /// Creates the copy of a directory that has this mode. Its owner may always fill it.

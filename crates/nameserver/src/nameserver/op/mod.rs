@@ -95,20 +95,11 @@ pub use {
 
 use crate::nameserver::resolve::Context;
 use crate::storage::metadata::{Batch, Overlay, Read};
-use dfs_core::attr::{Attr, Kind, NewMode};
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::quota::Enforcement;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
-
-/// Marks the mode of a new inode that its creator has not chosen. As with a mount, a default ACL
-/// decides, and the usual umask applies without one.
-pub(crate) const UMASKED: u32 = 1 << 31;
-
-/// The mode of a new inode for a caller without a umask.
-pub(crate) fn new_mode(mode: u32) -> NewMode {
-    NewMode { mode: mode & !UMASKED, umask: if mode & UMASKED == 0 { 0 } else { 0o022 } }
-}
 
 /// The attributes after an operation. Stored as its reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use crate::nameserver::op::{
     Commit, Create, Link, Mkdir, Mknod, Op, RemoveXattr, Rename, Rmdir, SetAttributes, SetXattr,
-    Symlink, Unlink, XattrMode, new_mode,
+    Symlink, Unlink, XattrMode,
 };
 use crate::nameserver::resolve::{Context, Place};
 use crate::storage::metadata::Read;
 use dfs_core::access::Privilege;
-use dfs_core::attr::{Attr, Kind, SetAttr};
+use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
 use dfs_core::extent::Extent;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -108,13 +108,13 @@ impl Change {
             Change::Store { place, mode, content } => match place.find(cx, view)? {
                 Some(attr) => Box::new(content.commit(cx, &attr, false)),
                 None => {
-                    let ((dir, name, _), mode) = (place.entry(cx, view)?, new_mode(*mode));
+                    let ((dir, name, _), mode) = (place.entry(cx, view)?, NewMode::unpack(*mode));
                     Box::new(Create { dir, name, mode, exclusive: true })
                 }
             },
             Change::MakeDir { place, mode } => {
                 let (dir, name, _) = place.entry(cx, view)?;
-                Box::new(Mkdir { dir, name, mode: new_mode(*mode), made: None })
+                Box::new(Mkdir { dir, name, mode: NewMode::unpack(*mode), made: None })
             }
             Change::MakeLink { place, target } => {
                 let (dir, name, _) = place.entry(cx, view)?;
@@ -122,7 +122,7 @@ impl Change {
             }
             &Change::MakeNode { ref place, kind, mode, rdev } => {
                 let (dir, name, _) = place.entry(cx, view)?;
-                Box::new(Mknod { dir, name, mode: new_mode(mode), kind, rdev })
+                Box::new(Mknod { dir, name, mode: NewMode::unpack(mode), kind, rdev })
             }
             Change::Link { file, place } => {
                 let (dir, name, _) = place.entry(cx, view)?;
