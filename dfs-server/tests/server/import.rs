@@ -113,6 +113,28 @@ fn directory_is_imported_unchanged() {
 }
 
 #[test]
+fn regression_import_keeps_holes() {
+    run(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, source) = (dir.path().join("data"), dir.path().join("source"));
+        fs::create_dir(&source).unwrap();
+        let file = File::create(source.join("sparse")).unwrap();
+        for offset in [1 << 20, 9 << 19] {
+            std::os::unix::fs::FileExt::write_all_at(&file, b"record", offset).unwrap();
+        }
+        file.set_len(9 << 20).unwrap();
+        File::create(source.join("hole")).unwrap().set_len(1 << 30).unwrap();
+
+        let (_process, running) = import(&data, &source).await;
+        let mut a = Program::new(&running).await;
+        let found = tree(&mut a).await;
+        assert_eq!((found["hole"].size, found["hole"].blocks), (1 << 30, 0));
+        assert!(found["sparse"].blocks <= file.metadata().unwrap().blocks());
+        assert!(a.get("sparse", None).await.unwrap() == fs::read(source.join("sparse")).unwrap());
+    });
+}
+
+#[test]
 fn killed_import_resumes_and_runs_only_once() {
     run(async {
         const FILES: usize = 1500;

@@ -91,6 +91,12 @@ impl ImportEntry {
         Place::Path(self.to.clone())
     }
 
+    /// Whether it is a file or a symbolic link with several hard links.
+    fn has_other_names(&self) -> bool {
+        let meta = &self.item.meta;
+        (meta.is_file() || meta.is_symlink()) && meta.nlink() > 1
+    }
+
     /// Whether the file or link is already imported, ignoring extended attributes.
     fn is_imported(&self) -> bool {
         let Some(there) = &self.there else { return false };
@@ -115,10 +121,8 @@ impl Import {
                 .buffered(CONCURRENT_FILES)
                 .try_collect()
                 .await?;
-            let (links, others): (Vec<ImportEntry>, Vec<ImportEntry>) = found
-                .into_iter()
-                .flatten()
-                .partition(|entry| entry.item.meta.is_file() && entry.item.meta.nlink() > 1);
+            let (links, others): (Vec<ImportEntry>, Vec<ImportEntry>) =
+                found.into_iter().flatten().partition(ImportEntry::has_other_names);
             for entry in links {
                 let file = (entry.item.meta.dev(), entry.item.meta.ino());
                 linked.entry(file).or_default().push(entry);
@@ -222,7 +226,7 @@ impl Import {
                 _ => None,
             };
             let how = StoreOptions { mode: 0o600, mtime, set, ..StoreOptions::default() };
-            let mut content = Content::new(server, entry.from.clone(), meta.len());
+            let mut content = Content::new(server, entry.from.clone());
             Box::pin(self.paths.store(&self.user, place, how, &mut content)).await?;
         }
         self.set_xattrs(place, &entry.item).await

@@ -7,16 +7,19 @@ use dfs_core::attr::{SetAttr, SetTime};
 use dfs_core::time::Timestamp;
 use dfs_core::xattr::CAPABILITY;
 use dfs_core::{Code, FsError, Result, errno};
-use rustix::fs::{lgetxattr, lgetxattr_query, llistxattr, llistxattr_query};
+use rustix::fs::{SeekFrom, lgetxattr, lgetxattr_query, llistxattr, llistxattr_query, seek};
+use rustix::io::Errno;
 use std::ffi::OsString;
 use std::fs::{File, Metadata, read_dir};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 /// Bytes that are read at a time.
 const PIECE: u64 = 1 << 20;
+/// The attribute in which an NFSv4 mount shows ACLs. They are not POSIX ACLs.
+const NFS4_ACL: &[u8] = b"system.nfs4_acl";
 
 /// An entry of a source directory.
 pub struct Item {
@@ -52,7 +55,7 @@ pub fn inside(dir: &Path) -> Result<Vec<Item>> {
 /// The `user.*` attributes, ACLs and file capabilities of a path.
 pub fn xattrs(path: &Path) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut names = match llistxattr_query(path) {
-        Ok(0) | Err(rustix::io::Errno::NOTSUP) => return Ok(Vec::new()),
+        Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
         len => vec![0; len?],
     };
     let len = llistxattr(path, &mut names[..])?;
@@ -63,6 +66,10 @@ pub fn xattrs(path: &Path) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
             let len = lgetxattr(path, name, &mut value[..])?;
             value.truncate(len);
             found.push((name.to_vec(), value));
+        } else if name == NFS4_ACL {
+            static WARNING: Once = Once::new();
+            let path = path.display();
+            WARNING.call_once(|| tracing::warn!("{path}: NFSv4 ACLs are not imported"));
         }
     }
     Ok(found)
@@ -81,45 +88,59 @@ pub fn attributes(meta: &Metadata) -> SetAttr {
     }
 }
 
-/// Streams the data of a source file.
+/// Streams the data and the holes of a source file.
 pub struct Content {
     server: Arc<NameServer>,
     path: PathBuf,
     /// None: not opened yet.
     file: Option<File>,
-    /// The expected number of remaining bytes.
-    left: u64,
-    end: bool,
+    /// The offset of the next piece; `None` after the last one.
+    offset: Option<u64>,
 }
 
 impl Content {
-    /// A reader for a file whose size was `size`.
-    pub fn new(server: Arc<NameServer>, path: PathBuf, size: u64) -> Content {
-        Content { server, path, file: None, left: size, end: false }
+    /// A reader for the file at `path`.
+    pub fn new(server: Arc<NameServer>, path: PathBuf) -> Content {
+        Content { server, path, file: None, offset: Some(0) }
     }
+}
+
+/// The piece at `offset`, and the offset of the next one, if one follows.
+fn piece_at(mut file: &File, offset: u64) -> io::Result<(Option<Piece>, Option<u64>)> {
+    let size = file.metadata()?.len();
+    let (start, end) = match seek(file, SeekFrom::Data(offset)) {
+        Ok(start) => (start, seek(file, SeekFrom::Hole(start))?),
+        // No data follows (lseek(2)).
+        Err(Errno::NXIO) => (size, size),
+        // The file system does not report holes.
+        Err(Errno::INVAL | Errno::NOTSUP) => (offset, size),
+        Err(error) => return Err(error.into()),
+    };
+    if start > offset {
+        return Ok((Some(Piece::Hole(start - offset)), (start < size).then_some(start)));
+    }
+    let len = end.saturating_sub(offset).min(PIECE);
+    let mut bytes = Vec::with_capacity(len as usize);
+    io::Seek::seek(&mut file, io::SeekFrom::Start(offset))?;
+    let next = offset + file.take(len).read_to_end(&mut bytes)? as u64;
+    let piece = (next > offset).then(|| Piece::Data(bytes.into(), None));
+    Ok((piece, (next < size).then_some(next)))
 }
 
 impl Source for Content {
     async fn next(&mut self) -> Result<Option<Piece>> {
-        if self.end {
-            return Ok(None);
-        }
-        let (path, file, expected) = (self.path.clone(), self.file.take(), self.left.min(PIECE));
+        let Some(offset) = self.offset else { return Ok(None) };
+        let (path, file) = (self.path.clone(), self.file.take());
         let read = self.server.spawn_blocking(async move {
             let read = || -> io::Result<_> {
                 let file = file.map_or_else(|| File::open(&path), Ok)?;
-                // One extra byte, so that detecting the end needs no reallocation.
-                let mut bytes = Vec::with_capacity(expected as usize + 1);
-                let mut part = file.take(PIECE);
-                part.read_to_end(&mut bytes)?;
-                Ok((part.limit() > 0, part.into_inner(), bytes))
+                Ok((piece_at(&file, offset)?, file))
             };
             read().map_err(|error| failed(&path, &error))
         });
         let read = read.await.map_err(|_| FsError::new(Code::Io, "the read was interrupted"))?;
-        let (end, file, bytes) = read?;
-        (self.end, self.file) = (end, Some(file));
-        self.left = self.left.saturating_sub(bytes.len() as u64);
-        Ok((!bytes.is_empty()).then(|| Piece::Data(bytes.into(), None)))
+        let ((piece, next), file) = read?;
+        (self.offset, self.file) = (next, Some(file));
+        Ok(piece)
     }
 }
