@@ -175,6 +175,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/cli/src/backup/history.rs",
             "proto/src/backup/delta.rs",
             "crates/sync/src/state/journal.rs",
+            "crates/sync/src/state/journal/",
         ],
     ),
     (

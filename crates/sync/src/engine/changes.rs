@@ -6,11 +6,13 @@ use crate::local::fs::WORK_DIR;
 use crate::local::ignore::FILE;
 use crate::local::watcher::{self, LocalEvent, Scan};
 use crate::local::workdir::KEPT;
+use crate::sides::remote::permissions_of;
 use dfs_core::attr::Kind;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{Inodes, is_below};
 use dfs_paths::client::WatchUpdate;
 use dfs_paths::failure::Failure;
+use dfs_paths::transfer::omission::Omission;
 use std::collections::HashSet;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -189,11 +191,22 @@ impl Engine {
             self.enqueue(&path, now);
             self.queue_records(&path);
         }
+        // The others are examined, which also reads their ACLs.
+        let plain = update.found.iter().filter(|entry| !entry.attr.has_xattrs);
+        let originals = plain.map(|entry| (&entry.path[..], permissions_of(&entry.attr)));
+        self.sides.journal.lock().set_originals(originals)?;
         for entry in update.found {
             let is_ignored = self.sides.ignore.has(&entry.path, entry.attr.kind == Kind::Directory)
                 && self.sides.journal.lock().get(&entry.path).is_none();
             if !is_ignored && !self.sides.is_unchanged_remotely(&entry) {
                 self.enqueue(&entry.path, now);
+                if entry.attr.kind != Kind::Directory
+                    && entry.attr.nlink > 1
+                    && self.sides.direction.may_change(true)
+                    && self.sides.journal.lock().get(&entry.path).is_none()
+                {
+                    self.sides.log.omit(&entry.path, Omission::HardLink);
+                }
             }
             if !self.complete {
                 self.listed.insert(entry.path);

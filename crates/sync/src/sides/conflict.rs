@@ -11,12 +11,21 @@ use dfs_core::sync::Direction;
 use dfs_paths::path::split;
 use dfs_paths::text;
 use parking_lot::Mutex;
+use std::fs::Permissions;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 /// Maximum number of names to try for a conflict copy.
 const ATTEMPTS: usize = 1000;
+
+/// Closes a file to other users, because the permissions that protected it are unknown.
+pub(super) fn make_private(file: &Path) -> io::Result<()> {
+    let meta = file.symlink_metadata()?;
+    let private = Permissions::from_mode(meta.permissions().mode() & 0o700);
+    if meta.is_file() { std::fs::set_permissions(file, private) } else { Ok(()) }
+}
 
 /// Creates conflict copies.
 #[derive(Clone)]
@@ -62,6 +71,14 @@ impl Conflicts {
                     self.root.locate(&copy)?.ok_or(StepError::Changed)?
                 }
             };
+            if location.meta()?.is_some() {
+                continue;
+            }
+            let original = self.journal.lock().original(path)?;
+            self.journal.lock().set_original(&copy, original.as_ref())?;
+            if split(&copy).0 != split(path).0 {
+                make_private(from)?;
+            }
             match rename_new(from, &location.at()) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error.into()),

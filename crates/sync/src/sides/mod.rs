@@ -6,6 +6,7 @@ pub mod content;
 pub mod download;
 pub mod guard;
 mod limits;
+mod permissions;
 pub mod remote;
 pub mod rename;
 mod replacement;
@@ -29,6 +30,7 @@ use download::Downloader;
 use guard::{Baseline, Guard};
 use limits::CopyLimits;
 use parking_lot::Mutex;
+use permissions::Permissions;
 use remote::{Remote, remote_state};
 use replacement::Replacer;
 use std::fs::Metadata;
@@ -63,6 +65,7 @@ pub struct Sides {
     pub replacer: Replacer,
     pub downloader: Downloader,
     pub limits: CopyLimits,
+    pub permissions: Permissions,
 }
 
 /// The result of the preparation of a run.
@@ -81,6 +84,8 @@ pub struct LocalEntry {
     pub location: Location,
     /// Its type, data and attributes.
     pub state: State,
+    /// Its permissions. `state` has the recorded ones instead if these were skipped.
+    pub mode: u32,
     /// Its stamp when it was read.
     pub stamp: Stamp,
     /// It is being appended to, and `state` describes the bytes that it had at the stamp.
@@ -142,6 +147,7 @@ impl Sides {
         };
         let downloader =
             Downloader { root: root.clone(), remote: remote.clone(), host: host.clone(), numbers };
+        let permissions = Permissions::new(remote.clone(), journal.clone(), direction, log.clone());
         let limits = CopyLimits::new();
         Sides {
             root,
@@ -157,6 +163,7 @@ impl Sides {
             replacer,
             downloader,
             limits,
+            permissions,
         }
     }
 
@@ -177,6 +184,7 @@ impl Sides {
             _ => 0,
         };
         let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
+        let (mode, kept) = (kept.mode, self.journal.lock().without_skipped(path, kept));
         let known = self.journal.lock().get(path).cloned();
         let content = match (kind, &known) {
             (Kind::Directory, _) => EntryContent::Directory,
@@ -191,12 +199,12 @@ impl Sides {
                 let is_growing = unsettled >= delay && size > before;
                 let state = State { thing: EntryContent::File { size, checksum: None }, kept };
                 let others = [there, known.as_ref().map(|known| &known.stored)];
-                let local = LocalEntry { location, state, stamp, is_growing };
+                let local = LocalEntry { location, state, mode, stamp, is_growing };
                 return Box::pin(self.read_changed(local, others)).await.map(Some);
             }
         };
         let state = State { thing: content, kept };
-        Ok(Some(LocalEntry { location, state, stamp, is_growing: false }))
+        Ok(Some(LocalEntry { location, state, mode, stamp, is_growing: false }))
     }
 
     /// Adds the checksum of a changed file if it is growing, or if one of `others` has its size.
@@ -257,7 +265,7 @@ impl Sides {
             EntryContent::Directory => meta.is_dir(),
             _ => record.stamp == stamp,
         };
-        is_same && kept == record.stored.state.kept
+        is_same && journal.without_skipped(path, kept) == record.stored.state.kept
     }
 }
 

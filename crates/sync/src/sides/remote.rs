@@ -1,7 +1,10 @@
 //! The directory on the server, addressed by paths that are relative to it.
 
 use crate::error::{Refusal, StepError};
-use dfs_core::attr::Kind;
+use dfs_core::Code;
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::new_inode::Original;
 use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
 use dfs_paths::client::{Client, Entry, Transfers};
 use dfs_paths::path::TreePath;
@@ -38,16 +41,30 @@ impl Remote {
         self.client.rename_no_replace(&self.place(from), &self.place(to)).await
     }
 
-    /// Reads the server's entry.
-    pub async fn read(&self, path: &[u8]) -> Result<Option<RemoteState>, StepError> {
+    /// Reads the server's entry and its permissions.
+    pub async fn read(&self, path: &[u8]) -> Result<Option<(RemoteState, Original)>, StepError> {
         let place = self.place(path);
         let Some(entry) = self.client.lookup(&place).await? else { return Ok(None) };
-        let mut there = remote_state(&entry)?;
-        if entry.attr.has_xattrs && entry.attr.kind == Kind::File {
-            let xattrs = self.client.user_xattrs(&place, None).await?;
-            there.state.kept.xattrs = xattrs::checksum(&xattrs);
+        let (mut there, mut original) = (remote_state(&entry)?, permissions_of(&entry.attr));
+        if entry.attr.has_xattrs {
+            let mut all = match self.client.xattrs_and_acls(&place).await {
+                // A directory that cannot be read is reported later. Its ACL may exclude anybody.
+                Err(error) if error.code == Code::AccessDenied && original.is_directory => {
+                    original.mode &= !0o077;
+                    Vec::new()
+                }
+                all => all?,
+            };
+            let mut take = |acl: &[u8]| {
+                let found = all.iter().position(|(name, _)| name == acl);
+                found.map(|at| Acl::decode(&all.remove(at).1)).transpose()
+            };
+            (original.acl, original.default_acl) = (take(ACL_ACCESS)?, take(ACL_DEFAULT)?);
+            if entry.attr.kind == Kind::File {
+                there.state.kept.xattrs = xattrs::checksum(&all);
+            }
         }
-        Ok(Some(there))
+        Ok(Some((there, original)))
     }
 
     /// Whether an ancestor of the path on the server is not a directory.
@@ -70,6 +87,12 @@ impl Remote {
             ))),
         }
     }
+}
+
+/// The permissions of a server entry, without its ACLs.
+pub fn permissions_of(attr: &Attr) -> Original {
+    let (&Attr { uid, gid, mode, .. }, is_directory) = (attr, attr.kind == Kind::Directory);
+    Original { uid, gid, mode, is_directory, acl: None, default_acl: None }
 }
 
 /// Converts a server entry, without its extended attributes.

@@ -2,7 +2,7 @@
 //! atomically. It then joins the kept files if it is unchanged, and becomes a conflict copy if not.
 //! The journal records the private name beforehand, so a crash in between loses nothing.
 
-use super::conflict::Conflicts;
+use super::conflict::{Conflicts, make_private};
 use crate::error::StepError;
 use crate::local::fs::{Location, Root, Stamp, exchange, rename_new};
 use crate::local::retention::{Limits, Retention};
@@ -142,7 +142,13 @@ impl Replacer {
     /// Uses the top directory if the former one is read-only or otherwise unusable.
     fn copy_from_work_directory(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, StepError> {
         let copy_of = |path| self.conflicts.rename_to_copy(from, path);
-        copy_of(path).or_else(|_| copy_of(split(path).1))
+        if self.journal.lock().get(path).is_none() {
+            make_private(from)?;
+        }
+        copy_of(path).or_else(|_| {
+            make_private(from)?;
+            copy_of(split(path).1)
+        })
     }
 
     /// Cleans up after a crash: finishes holds, removes partial downloads, and turns files with an
@@ -158,6 +164,7 @@ impl Replacer {
             if name.starts_with(TEMPORARY) {
                 std::fs::remove_file(entry.path())?;
             } else if name.starts_with(PRIVATE_PREFIX) {
+                make_private(&entry.path())?;
                 self.conflicts.rename_to_copy(&entry.path(), LOST)?;
             }
         }

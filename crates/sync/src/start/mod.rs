@@ -149,6 +149,8 @@ impl<'a> RunSetup<'a> {
             let recorded = workdir::write_remote(&self.root, &self.remote);
             recorded.map_err(|error| workdir::failure(&self.root, &error))?;
             sides.replacer.clean().map_err(|error| error.into_failure(WORK_DIR))?;
+            let exists = |path: &[u8]| !matches!(sides.root.meta(path), Ok(None));
+            sides.journal.lock().prune_originals(exists)?;
             let undone = sides.conflicts.undo_legacy_removals().await;
             undone.map_err(|error| error.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.
@@ -209,9 +211,10 @@ impl<'a> RunSetup<'a> {
     /// Creates the remote directory with the mode of the local one, which may protect its files.
     async fn create_remote(&self, client: &Client) -> Result<Entry, StepError> {
         let mode = self.root.dir(b"")?.metadata()?.mode() & 0o777;
+        let mode = dfs_paths::local::requested_mode(mode | OWNER_ACCESS);
         let parent = TreePath::new(b"", dfs_paths::path::split(&self.remote.absolute()).0);
         client.make_dir(&parent, None, true).await?;
-        Ok(client.make_dir(&self.remote, Some(mode | OWNER_ACCESS), true).await?)
+        Ok(client.make_dir(&self.remote, Some(mode), true).await?)
     }
 
     /// Connects, reconciles the journal with the server, and reads the ignore rules.

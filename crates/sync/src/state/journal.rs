@@ -2,6 +2,10 @@
 //! SQLite, outside the synced directory. Every change survives a kill. A power loss can lose the
 //! latest changes; their paths are then compared again and found equal.
 
+mod permissions;
+
+pub use permissions::Skipped;
+
 use crate::local::fs::{CONFLICT, Stamp};
 use dfs_core::sync::{EntryContent, Inodes, RemoteState, State, SyncedAttrs, Watermark, below};
 use dfs_core::time::Timestamp;
@@ -87,6 +91,7 @@ pub struct Journal {
     files: usize,
     /// The paths of conflict copies.
     copies: BTreeSet<Vec<u8>>,
+    skipped: BTreeMap<Vec<u8>, Skipped>,
     watermark: Watermark,
     /// The records have changed since the last checkpoint began.
     pub needs_checkpoint: bool,
@@ -121,6 +126,7 @@ impl Journal {
                 db.execute_batch(TO_2)?;
             }
             db.execute_batch(TABLES)?;
+            db.execute_batch(permissions::TABLES)?;
             let entry = |row: &Row<'_>| Ok((row.get::<_, Vec<u8>>(0)?, record(row)?));
             db.prepare("SELECT * FROM agreed")?.query_map([], entry)?.collect()
         };
@@ -129,7 +135,8 @@ impl Journal {
         let copies = records.iter().filter(|(path, record)| is_copy(path, record));
         let copies = copies.map(|(path, _)| path.clone()).collect();
         let watermark = watermark(&records);
-        Ok(Journal { file, db, records, files, copies, watermark, needs_checkpoint: true })
+        let skipped = permissions::read_skipped(&db).map_err(|error| failure(&file, &error))?;
+        Ok(Journal { file, db, records, files, copies, skipped, watermark, needs_checkpoint: true })
     }
 
     /// Whether a state directory has a journal.
@@ -186,6 +193,7 @@ impl Journal {
             insert(&self.db, path, record).map_err(|error| failure(&self.file, &error))?;
         } else {
             self.run("DELETE FROM agreed WHERE path = ?1", params![path])?;
+            self.set_skipped(path, Skipped::default())?;
         }
         self.needs_checkpoint = true;
         self.watermark = record.iter().fold(self.watermark, |mark, new| mark.with(&new.stored));
@@ -231,8 +239,10 @@ impl Journal {
         }
         for old in all(self, from) {
             let record = self.records.get(&old).cloned();
+            let new = [to, &old[from.len()..]].concat();
+            self.move_permissions(&old, &new)?;
             self.set(&old, None)?;
-            self.set(&[to, &old[from.len()..]].concat(), record)?;
+            self.set(&new, record)?;
         }
         self.run("COMMIT", params![])
     }
@@ -244,6 +254,7 @@ impl Journal {
         self.files = 0;
         self.copies.clear();
         self.watermark = Watermark::default();
+        self.forget_permissions()?;
         self.forget_parked()
     }
 

@@ -3,6 +3,7 @@
 use crate::host::Host;
 use crate::local::fs::now;
 use dfs_paths::failure::Failure;
+use dfs_paths::transfer::omission::{Omission, Omissions};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,12 +18,13 @@ const BYTES_MAX: u64 = 4 << 20;
 pub struct Log {
     file: PathBuf,
     host: Arc<dyn Host>,
+    omissions: Arc<Omissions>,
 }
 
 impl Log {
     /// The log in a state directory.
     pub fn new(state_dir: &Path, host: Arc<dyn Host>) -> Log {
-        Log { file: state_dir.join("log"), host }
+        Log { file: state_dir.join("log"), host, omissions: Arc::default() }
     }
 
     /// Records an event that concerns one path.
@@ -36,6 +38,13 @@ impl Log {
     pub fn warn(&self, warning: &Failure) {
         self.host.print(&warning.text(), true);
         self.append(warning.brief());
+    }
+
+    /// Warns of something that is not synchronized, if it is the first case of its kind.
+    pub fn omit(&self, path: &[u8], omission: Omission) {
+        if self.omissions.is_first(omission) {
+            self.warn(&Failure::new(dfs_paths::text::safe(path), omission));
+        }
     }
 
     fn append(&self, line: &str) {

@@ -18,7 +18,7 @@ use dfs_core::limits::{BATCH_BYTES, INLINE_MAX};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{EntryContent, Inodes, RemoteState, SyncedAttrs};
 use dfs_paths::client::{Entry, NewFile};
-use dfs_paths::xattrs;
+use dfs_paths::{local, xattrs};
 use std::collections::HashSet;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -86,8 +86,10 @@ impl Sides {
                 if meta.is_file()
                     && meta.len() <= INLINE_MAX
                     && self.direction.may_change(false)
-                    && is_new(Some(meta.ino()), None) =>
+                    && is_new(Some(meta.ino()), None)
+                    && matches!(self.journal.lock().original(path), Ok(None)) =>
             {
+                self.permissions.report_local_omissions(path, &location);
                 plan.uploads.push((path.to_vec(), meta));
             }
             (None, Some(entry))
@@ -114,8 +116,10 @@ impl Sides {
             // The server must never have newer data than this disk after a power loss.
             sides.root.sync_file_system()?;
             let read = |(path, meta): (Path, Metadata)| {
-                let file = sides.read_new(&path, &meta)?;
-                Some(((path, Stamp::of(&meta), file.attrs, content::checksum(&file.data)), file))
+                let mut file = sides.read_new(&path, &meta)?;
+                let (attrs, checksum) = (file.attrs, content::checksum(&file.data));
+                file.attrs.mode = local::requested_mode(attrs.mode);
+                Some(((path, Stamp::of(&meta), attrs, checksum), file))
             };
             Ok::<(Vec<_>, Vec<_>), StepError>(files.into_iter().filter_map(read).unzip())
         });
@@ -126,10 +130,13 @@ impl Sides {
         for ((path, stamp, attrs, checksum), result) in read.into_iter().zip(results) {
             let Ok((attr, _)) = result else { continue };
             let entry = Entry { path, attr };
-            let record = Record { stored: with_checksum(&entry, checksum)?, stamp };
+            let mut record = Record { stored: with_checksum(&entry, checksum)?, stamp };
             if record.stored.state.kept == attrs && !entry.attr.has_xattrs {
                 done.insert(entry.path.clone());
             }
+            let mode = &mut record.stored.state.kept.mode;
+            *mode =
+                self.permissions.mode_to_record(&entry.path, attrs.mode, (attrs.mode, *mode))?;
             records.push((entry.path, record));
         }
         Ok(self.journal.lock().set_all(records)?)

@@ -5,7 +5,7 @@ use crate::error::StepError;
 use crate::local::fs::{Location, Stamp, is_absent};
 use crate::sides::remote::remote_state;
 use crate::sides::{LocalEntry, Sides, content};
-use crate::state::journal::Record;
+use crate::state::journal::{Record, Skipped};
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
@@ -34,6 +34,9 @@ impl Sides {
             return Err(StepError::Changed);
         };
         location.check_writable()?;
+        if expected.is_none() {
+            self.permissions.report_remote_acl(path)?;
+        }
         let mut partial = self.downloader.temp_file_for(path, &there);
         let stamp = expected.as_ref().map(|(stamp, _)| stamp);
         let (RemoteState { state, version, ino }, has_xattrs) = match there.state.thing {
@@ -86,6 +89,7 @@ impl Sides {
         let again = is_file && (mode != state.kept.mode || new_mode != mode || has_xattrs);
         let state = State { kept: SyncedAttrs { mode, xattrs: agreed, ..state.kept }, ..state };
         let record = Record { stored: RemoteState { state, version, ino }, stamp };
+        self.journal.lock().set_skipped(path, Skipped::default())?;
         self.journal.lock().set(path, Some(record))?;
         Ok(if again { Outcome::Again { last: false } } else { Outcome::Synchronized })
     }
@@ -119,6 +123,9 @@ impl Sides {
         known: Option<&Record>,
     ) -> Result<Outcome, StepError> {
         let place = self.remote.place(path);
+        if there.is_none() {
+            self.permissions.report_local_omissions(path, &here.location);
+        }
         let made = match &here.state.thing {
             // An unreadable subdirectory is reported under its own name.
             EntryContent::Directory if self.has_only_ignored(path).unwrap_or(false) => {
@@ -127,7 +134,7 @@ impl Sides {
             EntryContent::Directory => {
                 here.location.sync()?;
                 // It gets its own mode after its entries.
-                self.remote.make_dir(path, here.state.kept.mode | OWNER_ACCESS).await
+                Box::pin(self.permissions.create_remote_dir(path, here.state.kept.mode)).await?
             }
             EntryContent::Link(target) => {
                 here.location.sync()?;
@@ -141,7 +148,12 @@ impl Sides {
         match made {
             Ok(made) => {
                 let made = remote_state(&made)?;
-                self.record_synchronized(path, &here, &made, made.state.kept)?;
+                let mut agreed = made.state.kept;
+                if made.state.thing == EntryContent::Directory {
+                    let modes = (here.state.kept.mode | OWNER_ACCESS, agreed.mode);
+                    agreed.mode = self.permissions.mode_to_record(path, here.mode, modes)?;
+                }
+                self.record_synchronized(path, &here, &made, agreed)?;
                 let is_done = made.state.kept == here.state.kept;
                 Ok(if is_done { Outcome::Synchronized } else { Outcome::Again { last: true } })
             }
@@ -164,21 +176,33 @@ impl Sides {
         let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
         let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
         let if_version = Some(version).filter(|_| !planted(Fault::SyncUploadUnconditional));
-        let header = Header { size, mode: kept.mode, mtime: kept.mtime, if_version, empty };
+        let creation = self.permissions.creation(path, kept.mode, false)?;
+        let mode = creation.initial_mode();
+        let header = Header { size, mode, mtime: kept.mtime, if_version, empty };
         let (mut here, checksum, sent) = Box::pin(self.send(path, here, header)).await?;
-        let entry = match sent {
+        let mut entry = match sent {
             Ok(entry) => entry,
             Err(error) => return self.create_failed(path, error).await,
         };
         if !self.has_name(path, &entry).await? {
             return Err(StepError::Changed);
         }
+        if is_new {
+            entry = Box::pin(self.permissions.complete_creation(path, creation, entry)).await?;
+        }
         let made = remote_state(&entry)?;
         here.state.thing = EntryContent::File { size, checksum: Some(checksum) };
         // An existing file keeps its mode and extended attributes, which are then compared with the
         // last synchronized state. A new file has no extended attributes.
         let before = known.map(|known| known.stored.state.kept);
-        let mode = before.map_or(made.state.kept.mode, |before| before.mode);
+        let mode = match is_new {
+            true => self.permissions.mode_to_record(
+                path,
+                here.mode,
+                (kept.mode, made.state.kept.mode),
+            )?,
+            false => before.map_or(made.state.kept.mode, |before| before.mode),
+        };
         let xattrs = before.filter(|_| !is_new).map_or(0, |before| before.xattrs);
         let has_xattrs = xattrs != 0 || kept.xattrs != 0 || entry.attr.has_xattrs;
         self.record_synchronized(
@@ -277,7 +301,7 @@ impl Sides {
                 Some(_) => return Err(StepError::Blocked),
                 None => {}
             }
-            let there = self.remote.read(above).await?.ok_or(StepError::Changed)?;
+            let there = self.permissions.read_remote(above).await?.ok_or(StepError::Changed)?;
             self.create_local_dir(above, &location, &there)?;
         }
         Ok(())
@@ -315,9 +339,16 @@ impl Sides {
             let here =
                 here.or_else(|error| if is_absent(&error) { Ok(None) } else { Err(error) })?;
             let mode = here.flatten().ok_or(StepError::Changed)?.mode() & 0o777;
-            match self.remote.make_dir(above, mode | OWNER_ACCESS).await {
-                Err(error) if error.code != Code::Exists => return Err(error.into()),
-                _ => {}
+            let made = match Box::pin(self.permissions.create_remote_dir(above, mode)).await? {
+                Err(error) if error.code == Code::Exists => continue,
+                made => remote_state(&made?)?,
+            };
+            let modes = (mode | OWNER_ACCESS, made.state.kept.mode);
+            if modes.0 != modes.1 {
+                let mut record = Record { stored: made, stamp: Stamp::default() };
+                record.stored.state.kept.mode =
+                    self.permissions.mode_to_record(above, mode, modes)?;
+                self.journal.lock().set(above, Some(record))?;
             }
         }
         Ok(())

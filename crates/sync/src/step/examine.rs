@@ -33,7 +33,7 @@ impl Sides {
         path: &[u8],
         unsettled: Duration,
     ) -> Result<Examination, StepError> {
-        let mut remote = self.remote.read(path).await?;
+        let mut remote = self.permissions.read_remote(path).await?;
         let mut local = self.read_local(path, remote.as_ref(), unsettled).await?;
         // A rule can apply to directories only, or to everything else.
         let is_ignored =

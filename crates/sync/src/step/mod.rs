@@ -7,7 +7,7 @@ mod examine;
 use crate::error::{Refusal, StepError};
 use crate::local::fs::{Stamp, rename_new};
 use crate::sides::{LocalEntry, Sides};
-use crate::state::journal::Record;
+use crate::state::journal::{Record, Skipped};
 use dfs_core::Code;
 use dfs_core::attr::Kind;
 use dfs_core::sync::{
@@ -94,6 +94,9 @@ async fn guard(sides: &Sides, found: &Examination, context: StepContext) -> Resu
 async fn advance(sides: &Sides, path: &[u8], context: StepContext) -> Result<Outcome, StepError> {
     let found = Box::pin(sides.examine(path, context.unsettled)).await?;
     guard(sides, &found, context).await?;
+    if let Some(record) = &found.record {
+        sides.permissions.note_departure(path, record, found.local.as_ref())?;
+    }
     match (&found.origin, found.action) {
         (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
         (None, OneWay::Step(step)) => execute(sides, path, step, found, context).await,
@@ -143,6 +146,15 @@ async fn execute(
     if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !context.remove {
         return Ok(Outcome::Restore);
     }
+    if let (Step::Store, Some(local)) = (step, &local)
+        && Box::pin(sides.permissions.adopt_original(path, local, remote.as_ref())).await?
+        && let Some(remote) = &remote
+    {
+        // As after rename(2), the file does not get the permissions of the one that it replaces.
+        sides.remote.client.remove(&sides.remote.place(path), remote).await?;
+        sides.journal.lock().set(path, None)?;
+        return Ok(Outcome::Again { last: false });
+    }
     let Ok((slot, _permit)) = sides.limits.slot_for(step, local.as_ref(), remote.as_ref()) else {
         return Ok(Outcome::Deferred);
     };
@@ -169,12 +181,15 @@ async fn act(
             }
             Ok(Outcome::Synchronized)
         }
-        (Step::Nothing, None, _) => Ok(Outcome::Synchronized),
+        (Step::Nothing, None, _) => {
+            Ok(sides.journal.lock().set_original(path, None).map(|()| Outcome::Synchronized)?)
+        }
         (Step::Agree, Some(local), Some(remote)) => {
             sides.record_synchronized(path, &local, &remote, remote.state.kept)?;
             Ok(Outcome::Synchronized)
         }
         (Step::Agree, ..) => {
+            sides.journal.lock().set_original(path, None)?;
             Ok(sides.journal.lock().set(path, None).map(|()| Outcome::Synchronized)?)
         }
         (Step::Keep(kept), Some(local), Some(remote)) => {
@@ -221,7 +236,12 @@ impl Sides {
         let same = here.state.kept.xattrs == kept.xattrs;
         let ctime = if same { here.stamp.ctime } else { Timestamp::default() };
         let record = Record { stored, stamp: Stamp { ctime, ..here.stamp } };
-        Ok(self.journal.lock().set(path, Some(record))?)
+        let mut journal = self.journal.lock();
+        let Skipped { mode, mtime } = journal.skipped(path);
+        let mode = mode.filter(|mode| *mode == here.mode);
+        let mtime = mtime.filter(|mtime| *mtime == here.stamp.mtime);
+        journal.set_skipped(path, Skipped { mode, mtime })?;
+        Ok(journal.set(path, Some(record))?)
     }
 
     async fn conflict(&self, path: &[u8], here: &LocalEntry) -> Result<Outcome, StepError> {
@@ -257,12 +277,17 @@ impl Sides {
         if has.xattrs != kept.xattrs {
             // The owner may have removed their own write permission.
             let writable = SyncedAttrs { mode: has.mode | 0o200, ..has };
-            self.remote.client.change(&place, has, writable).await?;
+            if self.permissions.change_remote(path, &there, (has, writable)).await? {
+                has = writable;
+            }
             self.remote.client.user_xattrs(&place, xattrs.as_deref()).await?;
-            has = writable;
         }
-        self.remote.client.change(&place, has, kept).await?;
-        let mut stamp = here.stamp;
+        if !self.permissions.change_remote(path, &there, (has, kept)).await? {
+            let agreed = self.permissions.skip_attrs(path, &here, (before, kept, has))?;
+            self.record_synchronized(path, &here, &there, agreed)?;
+            return Ok(Outcome::Again { last: true });
+        }
+        let (mut stamp, mut mode) = (here.stamp, here.mode);
         if here.state.kept != kept {
             let xattrs = xattrs.filter(|_| here.state.kept.xattrs != kept.xattrs);
             if !here.location.set_attrs(kept, xattrs.as_ref(), &here.stamp)? {
@@ -271,9 +296,9 @@ impl Sides {
             // The new mtime would hide a concurrent write. Clear the ctime so that the file is read
             // again.
             let ctime = Timestamp::default();
-            stamp = Stamp { ctime, mtime: kept.mtime, ..here.stamp };
+            (stamp, mode) = (Stamp { ctime, mtime: kept.mtime, ..here.stamp }, kept.mode);
         }
-        self.record_synchronized(path, &LocalEntry { stamp, ..here }, &there, kept)?;
+        self.record_synchronized(path, &LocalEntry { stamp, mode, ..here }, &there, kept)?;
         Ok(Outcome::Again { last: true })
     }
 

@@ -1,0 +1,133 @@
+//! What the journal knows about permissions that the two sides do not share.
+
+use super::{Journal, failure};
+use dfs_core::access::Acl;
+use dfs_core::new_inode::Original;
+use dfs_core::sync::SyncedAttrs;
+use dfs_core::time::Timestamp;
+use dfs_paths::failure::Result;
+use rusqlite::{Connection, OptionalExtension, Row, params};
+use std::collections::BTreeMap;
+
+pub(super) const TABLES: &str = "
+    CREATE TABLE IF NOT EXISTS originals (path BLOB PRIMARY KEY, uid INTEGER NOT NULL,
+        gid INTEGER NOT NULL, mode INTEGER NOT NULL, is_directory INTEGER NOT NULL,
+        acl BLOB, default_acl BLOB) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS skipped (path BLOB PRIMARY KEY, mode INTEGER, seconds INTEGER,
+        nanos INTEGER) WITHOUT ROWID;";
+
+/// Local attributes that the server's entry does not get. They do not count as changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Skipped {
+    pub mode: Option<u32>,
+    pub mtime: Option<Timestamp>,
+}
+
+pub(super) fn read_skipped(db: &Connection) -> rusqlite::Result<BTreeMap<Vec<u8>, Skipped>> {
+    let entry = |row: &Row<'_>| {
+        let time = row.get::<_, Option<i64>>(2)?.zip(row.get::<_, Option<u32>>(3)?);
+        let mtime = time.map(|(seconds, nanos)| Timestamp { seconds, nanos });
+        Ok((row.get(0)?, Skipped { mode: row.get(1)?, mtime }))
+    };
+    db.prepare("SELECT * FROM skipped")?.query_map([], entry)?.collect()
+}
+
+impl Journal {
+    /// The skipped attributes of a path.
+    pub fn skipped(&self, path: &[u8]) -> Skipped {
+        self.skipped.get(path).copied().unwrap_or_default()
+    }
+
+    /// Replaces the skipped attributes of a path.
+    pub fn set_skipped(&mut self, path: &[u8], skipped: Skipped) -> Result<()> {
+        if skipped == self.skipped(path) {
+            return Ok(());
+        }
+        if skipped == Skipped::default() {
+            self.skipped.remove(path);
+            return self.run("DELETE FROM skipped WHERE path = ?1", params![path]);
+        }
+        self.skipped.insert(path.to_vec(), skipped);
+        let (seconds, nanos) = skipped.mtime.map(|time| (time.seconds, time.nanos)).unzip();
+        let sql = "INSERT OR REPLACE INTO skipped VALUES (?1, ?2, ?3, ?4)";
+        self.run(sql, params![path, skipped.mode, seconds, nanos])
+    }
+
+    /// The local attributes of a path, with the recorded values in place of the skipped ones.
+    pub fn without_skipped(&self, path: &[u8], local: SyncedAttrs) -> SyncedAttrs {
+        let Some(record) = self.get(path) else { return local };
+        let (skipped, agreed) = (self.skipped(path), record.stored.state.kept);
+        SyncedAttrs {
+            mode: if skipped.mode == Some(local.mode) { agreed.mode } else { local.mode },
+            mtime: if skipped.mtime == Some(local.mtime) { agreed.mtime } else { local.mtime },
+            ..local
+        }
+    }
+
+    /// The permissions that a new server entry at `path` derives from: those last seen there, or
+    /// those of the file that the local one came from. `None` if they restrict no user.
+    pub fn original(&self, path: &[u8]) -> Result<Option<Original>> {
+        let original = |row: &Row<'_>| {
+            let acl = |column| {
+                let bytes = row.get::<_, Option<Vec<u8>>>(column)?;
+                let acl = bytes.map(|bytes| Acl::decode(&bytes)).transpose();
+                acl.map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
+            };
+            let (uid, gid, mode, is_directory) =
+                (row.get(1)?, row.get(2)?, row.get(3)?, row.get(4)?);
+            Ok(Original { uid, gid, mode, is_directory, acl: acl(5)?, default_acl: acl(6)? })
+        };
+        let statement = self.db.prepare_cached("SELECT * FROM originals WHERE path = ?1");
+        let found = statement.and_then(|mut it| it.query_row([path], original).optional());
+        found.map_err(|error| failure(&self.file, &error))
+    }
+
+    /// Replaces the [`original`](Journal::original) of a path.
+    pub fn set_original(&self, path: &[u8], original: Option<&Original>) -> Result<()> {
+        let original = original.filter(|original| !original.is_public());
+        if self.original(path)?.as_ref() == original {
+            return Ok(());
+        }
+        let Some(Original { uid, gid, mode, is_directory, acl, default_acl }) = original else {
+            return self.run("DELETE FROM originals WHERE path = ?1", params![path]);
+        };
+        let [acl, default_acl] = [acl, default_acl].map(|acl| acl.as_ref().map(Acl::encode));
+        let sql = "INSERT OR REPLACE INTO originals VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
+        self.run(sql, params![path, uid, gid, mode, is_directory, acl, default_acl])
+    }
+
+    /// Replaces the originals of several paths in one transaction.
+    pub fn set_originals<'a>(
+        &self,
+        mut originals: impl Iterator<Item = (&'a [u8], Original)>,
+    ) -> Result<()> {
+        self.run("BEGIN", params![])?;
+        originals.try_for_each(|(path, original)| self.set_original(path, Some(&original)))?;
+        self.run("COMMIT", params![])
+    }
+
+    /// Drops the originals of the paths that have neither a record nor a local entry.
+    pub fn prune_originals(&self, exists: impl Fn(&[u8]) -> bool) -> Result<()> {
+        let sql = "SELECT path FROM originals WHERE path NOT IN (SELECT path FROM agreed)";
+        let paths = self.list(sql, |row| row.get::<_, Vec<u8>>(0))?;
+        self.run("BEGIN", params![])?;
+        paths.iter().filter(|it| !exists(it)).try_for_each(|it| self.set_original(it, None))?;
+        self.run("COMMIT", params![])
+    }
+
+    /// Moves what is known about `from` to `to`. The original of a file also stays, because an
+    /// editor that has renamed it to a backup writes the new version under the old name.
+    pub(super) fn move_permissions(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
+        self.set_skipped(to, self.skipped(from))?;
+        let original = self.original(from)?;
+        self.set_original(to, original.as_ref())?;
+        self.set_original(from, original.filter(|it| !it.is_directory).as_ref())
+    }
+
+    /// Drops everything, because it may describe another file system.
+    pub(super) fn forget_permissions(&mut self) -> Result<()> {
+        self.skipped.clear();
+        self.run("DELETE FROM skipped", params![])?;
+        self.run("DELETE FROM originals", params![])
+    }
+}
