@@ -1,11 +1,14 @@
 //! Permission checks on a mount must match those of ext4, which holds the test directory.
 
 mod calls;
+mod colleagues;
 mod early;
+mod interfaces;
 mod new_files;
 mod privileges;
 mod random;
 mod squash;
+mod team;
 
 use dfs_core::access::{Entry, Tag};
 use dfs_tests::{sizes, world};

@@ -1,0 +1,111 @@
+//! Copies of a colleague's files by sync and the command, where no system call is the model.
+
+use super::LIMIT;
+use super::team::Team;
+use dfs_tests::{shell, world};
+
+const PROJECT: &str = "mkdir p; chgrp lab p; chmod 2775 p; cd p";
+
+#[test]
+fn regression_files_that_sync_derives_from_a_restricted_one_stay_restricted() {
+    world::run(LIMIT, |w| {
+        let seed = format!(
+            "{PROJECT}; setfacl -m u:carol:rwx .; mkdir -m 2770 closed
+             echo public | tee target other
+             echo secret | tee swapped conflict renamed moved deleted saved by-acl closed/f
+             chown -R alice:grants *; chmod 660 swapped conflict renamed moved deleted saved by-acl
+             chgrp lab target other; setfacl -m u:carol:rw by-acl"
+        );
+        let team = Team::new(w, &seed);
+        team.on_laptop("alice", "mkdir p; dfs sync p --remote /p --once");
+        // Carol may not read the other files.
+        team.on_laptop("carol", "mkdir p; ! dfs sync p --remote /p --once");
+        shell::script(
+            LIMIT,
+            &team.host.at("p"),
+            "echo 1 | tee -a conflict by-acl; rm -r deleted closed",
+        );
+        team.on_laptop("carol", "echo carol >>p/by-acl; ! dfs sync p --once");
+        let edit =
+            "cd p; echo alice | tee -a conflict renamed deleted closed/f; mv renamed new-name
+                    mv moved target; mv saved saved~; cp saved~ saved
+                    mv swapped t; mv other swapped; mv t other; dfs sync . --once";
+        team.on_laptop("alice", edit);
+        for file in ["conflict.conflict-*", "new-name", "target", "deleted", "saved~", "other"] {
+            assert_eq!(team.permissions(&format!("p/{file}")), "2001:3001 660", "{file}");
+        }
+        assert_eq!(team.permissions("p/closed"), "2001:3001 2770");
+        assert_eq!(
+            team.permissions("p/by-acl.conflict-*"),
+            "2003:3000 660 user::rw- user:2001:rw- user:2003:rw- group::--- group:3001:rw- \
+             mask::rw- other::---"
+        );
+        assert_eq!(team.as_account("bob", team.host.at("p"), "grep -rls secret . || :"), "");
+    });
+}
+
+#[test]
+fn regression_mode_and_time_of_a_colleagues_file_are_skipped_with_one_notice() {
+    world::run(LIMIT, |w| {
+        let seed =
+            format!("{PROJECT}; echo old | tee a b put copy txn; chown alice *; chmod 664 *");
+        let team = Team::new(w, &seed);
+        let script = "
+            mkdir p; dfs sync p --remote /p --once
+            notices() {
+                \"$@\" 2>errors >/dev/null; echo $(grep -c 'only its owner' errors)/$(wc -l <errors)
+            }
+            echo new | tee p/a p/b f >/dev/null; touch -d 2020-01-01 p/a p/b f; chmod 775 p/b f
+            notices dfs sync p --once; notices dfs sync p --once; dfs sync p --dry-run
+            stat -c %a p/b; date -r p/a +%Y
+            notices dfs put f /p/put; notices dfs put f /p/put
+            dfs put f /p/own; notices dfs cp /p/own /p/copy
+            echo put f /p/txn | notices dfs txn -
+            chmod 600 f; echo private >f
+            if dfs put f /p/put || echo put f /p/txn | dfs txn -; then exit 1; fi";
+        let output = team.on_laptop("bob", script);
+        assert_eq!(output, "1/1\n0/0\n775\n2020\n1/1\n1/1\n1/1\n1/1\n");
+        for file in ["p/a", "p/b", "p/put", "p/copy", "p/txn"] {
+            assert_eq!(team.permissions(file), "2001:3000 664", "{file}");
+            assert_eq!(std::fs::read_to_string(team.host.at(file)).unwrap(), "new\n", "{file}");
+        }
+        shell::script(LIMIT, team.host.path(), "chmod 660 p/b");
+        assert_eq!(team.on_laptop("bob", "dfs sync p --once >/dev/null; stat -c %a p/b"), "660\n");
+    });
+}
+
+#[test]
+fn regression_repeated_copies_keep_what_a_default_acl_has_decided() {
+    world::run(LIMIT, |w| {
+        let team = Team::new(w, &format!("{PROJECT}; setfacl -m d:g::rwx,d:o::- ."));
+        let script = "
+            mkdir -p up/d both; touch up/d/f put; cd both; touch 1 2 3 4 5 6; chmod 600 6; cd ..
+            for run in 1 2; do
+                dfs sync up --remote /p/up --direction upload --once
+                dfs sync both --remote /p/both --once; dfs put put /p/put
+            done
+            stat -c %a up/d up/d/f both/1 both/6";
+        assert_eq!(team.on_laptop("bob", script), "755\n644\n660\n600\n");
+        let modes = "stat -c %a up up/d up/d/f both/1 both/6 put";
+        let modes = shell::script(LIMIT, &team.host.at("p"), modes);
+        assert_eq!(modes, "2770\n2770\n660\n660\n600\n640\n");
+    });
+}
+
+#[test]
+fn copy_that_drops_acls_or_hard_links_says_so_once() {
+    world::run(LIMIT, |w| {
+        let tree =
+            "mkdir tree; cd tree; touch a b c; setfacl -m u:carol:r a b; ln c d; ln c e; cd ..";
+        let team = Team::new(w, &format!("{PROJECT}; {tree}"));
+        let script = format!(
+            "{tree}; mkdir down
+             for copy in 'put tree /p/put' 'get /p/tree got' 'cp -r /p/tree /p/copy' \
+                 'sync tree --remote /p/up --once' 'sync down --remote /p/tree --once'; do
+                 dfs $copy 2>notices
+                 echo $(grep -c 'its ACL' notices) $(grep -c 'hard links' notices) $(wc -l <notices)
+             done"
+        );
+        assert_eq!(team.on_laptop("bob", &script), "1 1 2\n".repeat(5));
+    });
+}
