@@ -22,6 +22,8 @@ use std::time::SystemTime;
 pub const WORK_DIR: &str = ".dfs-sync";
 /// The infix in the name of every conflict copy.
 pub const CONFLICT: &[u8] = b".conflict-";
+/// The permissions that the owner needs to add and remove directory entries.
+pub const OWNER_ACCESS: u32 = 0o700;
 /// Longest name of a file on Linux.
 const NAME_MAX: usize = 255;
 /// The inode flag of a case-insensitive directory (`FS_CASEFOLD_FL`).

@@ -6,10 +6,9 @@
 use super::LocalEntry;
 use super::remote::Remote;
 use crate::error::StepError;
-use crate::local::fs::{Location, Stamp, creation_time};
+use crate::local::fs::{Location, OWNER_ACCESS, Stamp, creation_time};
 use crate::state::journal::{Journal, Record, Skipped};
 use crate::state::log::Log;
-use crate::step::OWNER_ACCESS;
 use dfs_core::Code;
 use dfs_core::attr::{Attr, S_ISGID, S_ISVTX};
 use dfs_core::new_inode::Original;

@@ -1,8 +1,8 @@
 //! Copies an entry from one side to the other: downloads and uploads.
 
-use super::{OWNER_ACCESS, Outcome};
+use super::Outcome;
 use crate::error::StepError;
-use crate::local::fs::{Location, Stamp, is_absent};
+use crate::local::fs::{Location, OWNER_ACCESS, Stamp, is_absent};
 use crate::sides::remote::remote_state;
 use crate::sides::{LocalEntry, Sides, content};
 use crate::state::journal::{Record, Skipped};

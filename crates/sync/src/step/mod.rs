@@ -20,9 +20,6 @@ use dfs_paths::xattrs::{self, Xattrs};
 use examine::Examination;
 use std::time::Duration;
 
-/// The permissions that the owner needs to add and remove directory entries.
-pub const OWNER_ACCESS: u32 = 0o700;
-
 /// The outcome of a step.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
