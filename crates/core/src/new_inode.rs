@@ -60,6 +60,19 @@ impl Original {
         self.acl.is_none() && self.default_acl.is_none() && group == other && other & 0o4 != 0
     }
 
+    /// Whether it may exclude a user that a new entry of `dir` with the usual mode would admit, for a
+    /// reason other than the mode of a file.
+    pub fn is_restricted_within(&self, dir: &Original) -> bool {
+        let entries = |acl: &Option<Acl>| {
+            let all = acl.iter().filter(|acl| !acl.is_mode()).flat_map(Acl::entries);
+            Vec::from_iter(all.filter(|it| (Tag::User(0)..Tag::Mask).contains(&it.tag)).copied())
+        };
+        let group_matters = (self.mode >> 3 ^ self.mode) & 0o5 != 0;
+        self.is_directory && dir.mode & !self.mode & 0o011 != 0
+            || group_matters && self.gid != dir.gid
+            || entries(&self.acl) != entries(&dir.default_acl)
+    }
+
     /// The part of `mode` that the new inode may have before it has its group and ACL.
     pub fn initial_mode(&self, mode: u32) -> u32 {
         let mode = self.limit(mode);
@@ -196,6 +209,35 @@ mod tests {
     use crate::access::{READ, WRITE, permits};
     use crate::attr::tests::attr;
     use proptest::prelude::*;
+
+    #[test]
+    fn restriction_is_what_a_new_entry_would_not_inherit() {
+        let entry = |gid, mode, is_directory| Original {
+            uid: 1,
+            gid,
+            mode,
+            is_directory,
+            acl: None,
+            default_acl: None,
+        };
+        let dir = entry(10, 0o2770, true);
+        for (gid, mode, is_directory, expected) in [
+            (10, 0o660, false, false),
+            (10, 0o600, false, false),
+            (11, 0o664, false, false),
+            (11, 0o660, false, true),
+            (10, 0o2750, true, false),
+            (10, 0o700, true, true),
+            (11, 0o2770, true, true),
+        ] {
+            let found = entry(gid, mode, is_directory).is_restricted_within(&dir);
+            assert_eq!(found, expected, "{gid} {mode:o}");
+        }
+        let acl = Some(entry(11, 0o660, false).acl_for(1, 10, 0o660));
+        let listed = Original { acl: acl.clone(), ..entry(10, 0o660, false) };
+        assert!(listed.is_restricted_within(&dir));
+        assert!(!listed.is_restricted_within(&Original { default_acl: acl, ..dir }));
+    }
 
     #[test]
     fn packed_mode_is_the_masked_mode_to_an_earlier_release() {

@@ -45,6 +45,47 @@ fn regression_files_that_sync_derives_from_a_restricted_one_stay_restricted() {
 }
 
 #[test]
+fn regression_restrictions_survive_moved_directories_replaced_names_and_restores() {
+    // Changes on the server and on the laptop, a command after the first run, and where the secret
+    // then is.
+    const CASES: [(&str, &str, &str, &str); 13] = [
+        (":", "mv a a.old; mkdir a", ":", "a.old/f"),
+        (":", "rm -r e; mv a e", ":", "e/f"),
+        (":", "mv e e.old; mv a e", ":", "e/f"),
+        (":", "mv a t; mv e a; mv t e", ":", "e/f"),
+        (":", "mv a new; sed -i s/t/tt/ new/f", ":", "new/f"),
+        ("mv a theirs", "mv a new", ":", "new/f"),
+        ("rm -r a", "mv a new", ":", "new/f"),
+        ("rm -r a; echo x >a", "echo b >>a/f", ":", "a.conflict-*/f"),
+        ("rm s; mkdir s", "echo b >>s", ":", "s.conflict-*"),
+        ("rm s; echo x >s", "sed -i s/t/tt/ s", ":", "s.conflict-*"),
+        ("echo x >>s", ":", "dfs sync . --restore s", "s.restored-1"),
+        ("rm s", ":", "dfs sync . --restore s", "s"),
+        ("rm -r a", ":", "dfs sync . --restore a", "a/f"),
+    ];
+    world::run(LIMIT, |w| {
+        let tree = "umask 007; mkdir $n $n/a $n/e; echo secret | tee $n/a/f $n/s; echo x >$n/e/f
+                    chown -R alice $n; chgrp grants $n/a $n/s";
+        let seed = format!("{PROJECT}; for n in $(seq 0 {}); do {tree}; done", CASES.len() - 1);
+        let team = Team::new(w, &seed);
+        for (n, (there, here, after, secret)) in CASES.into_iter().enumerate() {
+            let dir = team.host.at(format!("p/{n}"));
+            team.on_laptop("alice", &format!("mkdir {n}; dfs sync {n} --remote /p/{n} --once"));
+            shell::script(LIMIT, &dir, there);
+            let runs = format!("cd {n}; {here}; dfs sync . --once; {after}; dfs sync . --once");
+            team.on_laptop("alice", &runs);
+            let files = "find . -type f ! -path './.dfs-sync/*' | sort | xargs cksum";
+            let local = team.on_laptop("alice", &format!("cd {n}; {files}"));
+            assert_eq!(local, shell::script(LIMIT, &dir, files), "{there}; {here}");
+            assert!(here.contains(">>") || there != ":" || !local.contains("conflict"), "{local}");
+            shell::script(LIMIT, &dir, &format!("grep -q secret {secret}"));
+            let read = team.as_account("bob", dir, "grep -rls secret . || :");
+            assert_eq!(read, "", "{there}; {here}; {after}");
+        }
+    });
+}
+
+#[test]
 fn regression_mode_and_time_of_a_colleagues_file_are_skipped_with_one_notice() {
     world::run(LIMIT, |w| {
         let seed =

@@ -193,8 +193,8 @@ impl Engine {
         }
         // The others are examined, which also reads their ACLs.
         let plain = update.found.iter().filter(|entry| !entry.attr.has_xattrs);
-        let originals = plain.map(|entry| (&entry.path[..], permissions_of(&entry.attr)));
-        self.sides.journal.lock().set_originals(originals)?;
+        let seen = plain.map(|it| (&it.path[..], it.attr.ino.0, permissions_of(&it.attr)));
+        self.sides.journal.lock().observe_all(seen)?;
         for entry in update.found {
             let is_ignored = self.sides.ignore.has(&entry.path, entry.attr.kind == Kind::Directory)
                 && self.sides.journal.lock().get(&entry.path).is_none();

@@ -353,6 +353,7 @@ impl Engine {
             Ok(Outcome::Copied(copy)) => {
                 self.queue_records(path);
                 self.queue.add(&copy, now, false);
+                self.queue_records(&copy);
                 self.scan(copy);
                 (Duration::ZERO, false)
             }

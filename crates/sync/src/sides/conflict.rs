@@ -45,16 +45,30 @@ impl Conflicts {
         if self.direction.may_change(true) {
             return self.rename_to_copy(&here.at(), path);
         }
+        let copy = self.rename_remote(path).await?;
+        let event = format!("conflict; the server's version is now {}", text::safe(&copy));
+        self.log.event(path, &event);
+        self.journal.lock().set(path, None)?;
+        Ok(copy)
+    }
+
+    /// Frees the name of a server directory, and returns its new path. Its records move along, so
+    /// the local deletions and renames of its entries still apply to them.
+    pub async fn move_remote_aside(&self, path: &[u8]) -> Result<Vec<u8>, StepError> {
+        let copy = self.rename_remote(path).await?;
+        let event = format!("replaced; the server's directory is now {}", text::safe(&copy));
+        self.log.event(path, &event);
+        self.journal.lock().rename(path, &copy)?;
+        Ok(copy)
+    }
+
+    async fn rename_remote(&self, path: &[u8]) -> Result<Vec<u8>, StepError> {
         for attempt in 0..ATTEMPTS {
             let copy = self.copy_of(path, attempt);
             match self.remote.rename(path, &copy).await {
-                Err(error) if error.code == Code::Exists => continue,
-                renamed => renamed?,
+                Err(error) if error.code == Code::Exists => {}
+                renamed => return Ok(renamed.map(|()| copy)?),
             }
-            let event = format!("conflict; the server's version is now {}", text::safe(&copy));
-            self.log.event(path, &event);
-            self.journal.lock().set(path, None)?;
-            return Ok(copy);
         }
         Err(StepError::Changed)
     }

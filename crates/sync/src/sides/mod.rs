@@ -147,7 +147,8 @@ impl Sides {
         };
         let downloader =
             Downloader { root: root.clone(), remote: remote.clone(), host: host.clone(), numbers };
-        let permissions = Permissions::new(remote.clone(), journal.clone(), direction, log.clone());
+        let permissions =
+            Permissions::new(root.clone(), remote.clone(), journal.clone(), direction, log.clone());
         let limits = CopyLimits::new();
         Sides {
             root,
@@ -262,7 +263,7 @@ impl Sides {
         let xattrs = record.stored.state.kept.xattrs;
         let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
         let is_same = match record.stored.state.thing {
-            EntryContent::Directory => meta.is_dir(),
+            EntryContent::Directory => meta.is_dir() && [0, stamp.ino].contains(&record.stamp.ino),
             _ => record.stamp == stamp,
         };
         is_same && journal.without_skipped(path, kept) == record.stored.state.kept

@@ -6,7 +6,7 @@
 use super::LocalEntry;
 use super::remote::Remote;
 use crate::error::StepError;
-use crate::local::fs::{Location, OWNER_ACCESS, Stamp, creation_time};
+use crate::local::fs::{Location, OWNER_ACCESS, Root, Stamp, creation_time};
 use crate::state::journal::{Journal, Record, Skipped};
 use crate::state::log::Log;
 use dfs_core::Code;
@@ -27,6 +27,7 @@ const DEPARTED_MAX: usize = 10_000;
 
 /// Decides and sets the permissions of the server's entries.
 pub struct Permissions {
+    root: Arc<Root>,
     remote: Arc<Remote>,
     journal: Arc<Mutex<Journal>>,
     direction: Direction,
@@ -35,12 +36,12 @@ pub struct Permissions {
     departed: Mutex<BTreeMap<u64, Departed>>,
 }
 
-/// A synchronized local file that is no longer at its path.
+/// A synchronized local file or directory that is no longer at its path.
 struct Departed {
     path: Vec<u8>,
     /// Its status change time when it was recorded.
     ctime: Timestamp,
-    /// Its permissions on the server, unless it was public.
+    /// Its permissions on the server, unless it was a public file.
     original: Option<Original>,
 }
 
@@ -61,25 +62,29 @@ impl Creation {
 
 impl Permissions {
     pub fn new(
+        root: Arc<Root>,
         remote: Arc<Remote>,
         journal: Arc<Mutex<Journal>>,
         direction: Direction,
         log: Log,
     ) -> Permissions {
-        Permissions { remote, journal, direction, log, departed: Mutex::default() }
+        Permissions { root, remote, journal, direction, log, departed: Mutex::default() }
     }
 
     /// Reads the server's entry, and remembers its permissions.
     pub async fn read_remote(&self, path: &[u8]) -> Result<Option<RemoteState>, StepError> {
         let Some((there, original)) = self.remote.read(path).await? else { return Ok(None) };
-        self.journal.lock().set_original(path, Some(&original))?;
+        self.journal.lock().observe(path, there.ino, &original)?;
         Ok(Some(there))
     }
 
     /// Plans the creation of an entry whose local one has this mode.
     pub fn creation(&self, path: &[u8], mode: u32, is_dir: bool) -> Result<Creation, StepError> {
         let original = self.journal.lock().original(path)?;
-        Ok(Creation { mode, original: original.filter(|it| it.is_directory == is_dir) })
+        Ok(Creation {
+            mode,
+            original: original.filter(|it| it.is_directory == is_dir && !it.is_public()),
+        })
     }
 
     /// Gives a new entry the group and the ACLs of its original, if it has one.
@@ -102,6 +107,7 @@ impl Permissions {
         path: &[u8],
         mode: u32,
     ) -> Result<dfs_core::Result<Entry>, StepError> {
+        self.adopt_original(path).await?;
         let creation = self.creation(path, mode | OWNER_ACCESS, true)?;
         Ok(match self.remote.make_dir(path, creation.initial_mode()).await {
             Ok(made) => self.complete_creation(path, creation, made).await,
@@ -125,7 +131,7 @@ impl Permissions {
         Ok(made)
     }
 
-    /// Remembers the permissions of a recorded file that has left `path`, because it may turn up
+    /// Remembers the permissions of a recorded entry that has left `path`, because it may turn up
     /// under another name after its record is gone.
     pub fn note_departure(
         &self,
@@ -137,7 +143,7 @@ impl Permissions {
         if here.is_some_and(|here| here.stamp.ino == ino) {
             return Ok(());
         }
-        let original = self.journal.lock().original(path)?.filter(|it| !it.is_directory);
+        let original = self.journal.lock().original(path)?;
         let mut departed = self.departed.lock();
         if departed.get(&ino).is_none_or(|known| (&known.path[..], known.ctime) != (path, ctime)) {
             if departed.len() >= DEPARTED_MAX {
@@ -148,36 +154,36 @@ impl Permissions {
         Ok(())
     }
 
-    /// If a local file is a synchronized one under a new name, it takes that one's permissions
-    /// along. Returns whether the server's file `there` has other ones, and so must not get its
-    /// data.
-    pub async fn adopt_original(
-        &self,
-        path: &[u8],
-        here: &LocalEntry,
-        there: Option<&RemoteState>,
-    ) -> Result<bool, StepError> {
-        let Some(original) = self.original_of(path, here).await? else { return Ok(false) };
-        let journal = self.journal.lock();
-        let admits = |it: &Original| (it.gid, it.mode & 0o044, it.acl.clone());
-        let is_same = journal.original(path)?.is_some_and(|it| admits(&it) == admits(&original));
-        journal.set_original(path, Some(&original))?;
-        Ok(there.is_some() && !is_same)
+    /// If a local entry is a synchronized one under a new name, it takes that one's permissions
+    /// along. Returns whether they differ from those last seen at `path`.
+    pub async fn adopt_original(&self, path: &[u8]) -> Result<bool, StepError> {
+        let Some(original) = self.original_of(path).await? else { return Ok(false) };
+        let differs = self.differs(path, &original)?;
+        self.journal.lock().set_original(path, Some(&original))?;
+        Ok(differs)
     }
 
-    /// The permissions of a local file under its former name, unless it is recorded as `path`.
-    async fn original_of(
-        &self,
-        path: &[u8],
-        here: &LocalEntry,
-    ) -> Result<Option<Original>, StepError> {
-        let ino = here.stamp.ino;
-        let mut paths = self.journal.lock().paths_of(Inodes { here: Some(ino), there: None })?;
-        if !matches!(here.state.thing, EntryContent::File { .. }) {
+    /// Whether the local directory was moved here, and the server's one would admit other users to
+    /// its entries.
+    pub async fn is_wrong_directory(&self, path: &[u8]) -> Result<bool, StepError> {
+        self.original_of(path).await?.map_or(Ok(false), |moved| self.differs(path, &moved))
+    }
+
+    fn differs(&self, path: &[u8], moved: &Original) -> Result<bool, StepError> {
+        let admits = |it: &Original| (it.gid, it.mode & 0o044, it.acl.clone());
+        Ok(self.journal.lock().original(path)?.is_none_or(|it| admits(&it) != admits(moved)))
+    }
+
+    /// The restricting permissions of a local entry under its former name, unless it is recorded as
+    /// `path`.
+    async fn original_of(&self, path: &[u8]) -> Result<Option<Original>, StepError> {
+        let Some(meta) = self.root.meta(path)?.filter(|meta| !meta.is_symlink()) else {
             return Ok(None);
-        }
-        // A file that was created after its record has only reused the inode number.
-        let created = here.location.meta()?.as_ref().and_then(creation_time);
+        };
+        let ino = meta.ino();
+        let mut paths = self.journal.lock().paths_of(Inodes { here: Some(ino), there: None })?;
+        // An entry that was created after its record has only reused the inode number.
+        let created = creation_time(&meta);
         let is_same = |ctime: Timestamp| ctime == Timestamp::default() || created <= Some(ctime);
         paths.retain(|it| self.journal.lock().get(it).is_some_and(|it| is_same(it.stamp.ctime)));
         if paths.iter().any(|former| former == path) {
@@ -196,7 +202,8 @@ impl Permissions {
         let departed = self.departed.lock();
         let known = departed.get(&ino).filter(|it| is_same(it.ctime));
         let known = known.filter(|it| former.is_none_or(|former| *former == it.path));
-        Ok(known.map_or(recorded, |it| it.original.clone()))
+        let original = known.map_or(recorded, |it| it.original.clone());
+        Ok(original.filter(|it| it.is_directory == meta.is_dir() && !it.is_public()))
     }
 
     /// Changes the mode and the time of the server's entry `there` from `from` to `to`. Returns

@@ -14,6 +14,7 @@ use dfs_paths::failure::Failure;
 use dfs_paths::path::split;
 use parking_lot::Mutex;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -105,7 +106,7 @@ impl Replacer {
             Err(error) => return Err(error.into()),
             Ok(now) if now.is_same_content(&held.stamp) => {
                 let reason = if held.new.is_some() { "replaced" } else { "deleted" };
-                let id = self.retention.lock().add(&own, &held.path, reason, held.stamp)?;
+                let id = self.keep(&own, &held.path, reason, held.stamp)?;
                 self.log.event(&held.path, &format!("{reason} locally; kept as @{id}"));
             }
             // The download that was meant to replace it.
@@ -115,6 +116,22 @@ impl Replacer {
             Ok(_) => drop(self.copy_from_work_directory(&own, &held.path)?),
         }
         Ok(self.journal.lock().end_replacement(&held.name)?)
+    }
+
+    /// Adds a file to the kept ones, and returns its ID. A restored copy is a new file to the server,
+    /// so only its mode can carry a restriction.
+    pub fn keep(
+        &self,
+        from: &Path,
+        path: &[u8],
+        reason: &str,
+        stamp: Stamp,
+    ) -> Result<u64, StepError> {
+        // The mode of a file with another name belongs to that name too.
+        if self.journal.lock().is_restricted(path)? && from.symlink_metadata()?.nlink() == 1 {
+            make_private(from)?;
+        }
+        Ok(self.retention.lock().add(from, path, reason, stamp)?)
     }
 
     /// Turns a kept file into a conflict copy if a program has written to it. Returns its path.

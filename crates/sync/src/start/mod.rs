@@ -150,6 +150,12 @@ impl<'a> RunSetup<'a> {
             sides.replacer.clean().map_err(|error| error.into_failure(WORK_DIR))?;
             let exists = |path: &[u8]| !matches!(sides.root.meta(path), Ok(None));
             sides.journal.lock().prune_originals(exists)?;
+            // Without a reply, the permissions that were seen last apply.
+            if let Err(StepError::Fatal(failure)) =
+                Box::pin(sides.permissions.read_remote(b"")).await
+            {
+                return Err(failure);
+            }
             let undone = sides.conflicts.undo_legacy_removals().await;
             undone.map_err(|error| error.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.

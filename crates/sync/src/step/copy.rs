@@ -108,7 +108,7 @@ impl Sides {
         let mut partial = self.downloader.temp_file();
         Box::pin(self.downloader.receive(path, &mut partial, |kept| kept.mode)).await?;
         let stamp = Stamp::of(&partial.path.symlink_metadata()?);
-        let id = self.replacer.retention.lock().add(&partial.path, path, "overwritten", stamp)?;
+        let id = self.replacer.keep(&partial.path, path, "overwritten", stamp)?;
         self.log
             .event(path, &format!("the server's version is newer than the upload; kept as @{id}"));
         Ok(())

@@ -96,7 +96,21 @@ async fn advance(sides: &Sides, path: &[u8], context: StepContext) -> Result<Out
     }
     match (&found.origin, found.action) {
         (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
-        (None, OneWay::Step(step)) => execute(sides, path, step, found, context).await,
+        (None, OneWay::Step(_)) if must_make_room(sides, path, &found).await? => {
+            Box::pin(sides.conflicts.move_remote_aside(path)).await.map(Outcome::Copied)
+        }
+        (None, OneWay::Step(step)) => {
+            let ino = found.remote.as_ref().map(|remote| remote.ino);
+            let is_behind =
+                || ino.is_some_and(|ino| sides.journal.lock().is_replaced_by(path, ino));
+            let was_behind = is_behind();
+            let outcome = execute(sides, path, step, found, context).await?;
+            if was_behind && !is_behind() {
+                // The local entry now comes from the server's new one.
+                Box::pin(sides.permissions.read_remote(path)).await?;
+            }
+            Ok(outcome)
+        }
         (None, OneWay::Diverged) => Err(StepError::Refused(diverged(sides.direction))),
         (None, OneWay::Forget) if found.record.is_none() => Ok(Outcome::Synchronized),
         (None, OneWay::Forget) => {
@@ -104,6 +118,20 @@ async fn advance(sides: &Sides, path: &[u8], context: StepContext) -> Result<Out
             Ok(Outcome::Again { last: false })
         }
     }
+}
+
+/// Whether a restricted directory was moved over one with other permissions. As with rename(2), its
+/// entries must not end up in that one.
+async fn must_make_room(
+    sides: &Sides,
+    path: &[u8],
+    found: &Examination,
+) -> Result<bool, StepError> {
+    let is_dir = |state: &State| state.thing == EntryContent::Directory;
+    Ok(found.local.as_ref().is_some_and(|local| is_dir(&local.state))
+        && found.remote.as_ref().is_some_and(|remote| is_dir(&remote.state))
+        && sides.direction.may_change(false)
+        && Box::pin(sides.permissions.is_wrong_directory(path)).await?)
 }
 
 /// The report about a file that the destination of a one-way sync has changed.
@@ -143,8 +171,9 @@ async fn execute(
     if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !context.remove {
         return Ok(Outcome::Restore);
     }
-    if let (Step::Store, Some(local)) = (step, &local)
-        && Box::pin(sides.permissions.adopt_original(path, local, remote.as_ref())).await?
+    if step == Step::Store
+        && !is_dir
+        && Box::pin(sides.permissions.adopt_original(path)).await?
         && let Some(remote) = &remote
     {
         // As after rename(2), the file does not get the permissions of the one that it replaces.

@@ -121,7 +121,10 @@ async fn as_user(http: &Http, routes: &Router<Http>, user: HttpUser, request: Re
 /// Restricts the operator paths to administrators. File permissions govern all other paths.
 fn authorize_route(caller: &HttpUser, method: &Method, path: &str) -> dfs_core::Result<()> {
     let why = match is_for_operators(path) {
-        true if !caller.admin => "for operators only: `dfs-server invite NAME --certified --admin`",
+        true if !caller.admin => {
+            "for operators only: `dfs-server token NAME --admin`, or for a ticket \
+             `dfs-server invite NAME --certified --admin`"
+        }
         true if caller.who.reach.read_only && !method.is_safe() => "this operator is read-only",
         _ => return Ok(()),
     };

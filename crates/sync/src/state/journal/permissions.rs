@@ -3,7 +3,7 @@
 use super::{Journal, failure};
 use dfs_core::access::Acl;
 use dfs_core::new_inode::Original;
-use dfs_core::sync::SyncedAttrs;
+use dfs_core::sync::{SyncedAttrs, above};
 use dfs_core::time::Timestamp;
 use dfs_paths::failure::Result;
 use rusqlite::{Connection, OptionalExtension, Row, params};
@@ -65,7 +65,7 @@ impl Journal {
     }
 
     /// The permissions that a new server entry at `path` derives from: those last seen there, or
-    /// those of the file that the local one came from. `None` if they restrict no user.
+    /// those of the file that the local one came from. `None` for a public file.
     pub fn original(&self, path: &[u8]) -> Result<Option<Original>> {
         let original = |row: &Row<'_>| {
             let acl = |column| {
@@ -84,7 +84,7 @@ impl Journal {
 
     /// Replaces the [`original`](Journal::original) of a path.
     pub fn set_original(&self, path: &[u8], original: Option<&Original>) -> Result<()> {
-        let original = original.filter(|original| !original.is_public());
+        let original = original.filter(|it| it.is_directory || !it.is_public());
         if self.original(path)?.as_ref() == original {
             return Ok(());
         }
@@ -96,14 +96,37 @@ impl Journal {
         self.run(sql, params![path, uid, gid, mode, is_directory, acl, default_acl])
     }
 
-    /// Replaces the originals of several paths in one transaction.
-    pub fn set_originals<'a>(
+    /// Whether the server's inode `ino` has replaced the recorded one at `path`.
+    pub fn is_replaced_by(&self, path: &[u8], ino: u64) -> bool {
+        self.get(path).is_some_and(|record| ![0, ino].contains(&record.stored.ino))
+    }
+
+    /// Notes the permissions of the server's inode `ino`, unless the local entry comes from another.
+    pub fn observe(&self, path: &[u8], ino: u64, seen: &Original) -> Result<()> {
+        if self.is_replaced_by(path, ino) { Ok(()) } else { self.set_original(path, Some(seen)) }
+    }
+
+    /// The same for several paths in one transaction.
+    pub fn observe_all<'a>(
         &self,
-        mut originals: impl Iterator<Item = (&'a [u8], Original)>,
+        mut all: impl Iterator<Item = (&'a [u8], u64, Original)>,
     ) -> Result<()> {
         self.run("BEGIN", params![])?;
-        originals.try_for_each(|(path, original)| self.set_original(path, Some(&original)))?;
+        all.try_for_each(|(path, ino, seen)| self.observe(path, ino, &seen))?;
         self.run("COMMIT", params![])
+    }
+
+    /// Whether a path or one of its directories has a restriction that a new one would not inherit.
+    pub fn is_restricted(&self, path: &[u8]) -> Result<bool> {
+        let mut dir = self.original(b"")?;
+        for path in above(path).chain([path]) {
+            let Some(entry) = self.original(path)? else { continue };
+            if dir.is_some_and(|dir| entry.is_restricted_within(&dir)) {
+                return Ok(true);
+            }
+            dir = Some(entry);
+        }
+        Ok(false)
     }
 
     /// Drops the originals of the paths that have neither a record nor a local entry.
@@ -111,7 +134,8 @@ impl Journal {
         let sql = "SELECT path FROM originals WHERE path NOT IN (SELECT path FROM agreed)";
         let paths = self.list(sql, |row| row.get::<_, Vec<u8>>(0))?;
         self.run("BEGIN", params![])?;
-        paths.iter().filter(|it| !exists(it)).try_for_each(|it| self.set_original(it, None))?;
+        let is_gone = |path: &&Vec<u8>| !path.is_empty() && !exists(path);
+        paths.iter().filter(is_gone).try_for_each(|it| self.set_original(it, None))?;
         self.run("COMMIT", params![])
     }
 
