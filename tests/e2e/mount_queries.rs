@@ -115,6 +115,20 @@ fn asked_mount_reports_unsaved_files_and_what_blocks_a_process() {
 }
 
 #[test]
+fn regression_daemon_of_an_earlier_mount_with_the_same_device_is_not_asked() {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixListener};
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let mount = w.mount(&server, "a");
+        let device = shell::script(LIMIT, w.dir(), "findmnt -rno MAJ:MIN mnt-a");
+        let name = SocketAddr::from_abstract_name(format!("dfs-fuse/{}/1", device.trim())).unwrap();
+        let _earlier = UnixListener::bind_addr(&name).unwrap();
+        assert_eq!(status(&mount)["pid"], mount.daemon().pid());
+    });
+}
+
+#[test]
 fn asked_mount_replies_only_to_root_and_mount_owner() {
     world::run(LIMIT, |w| {
         let server = w.server();

@@ -80,7 +80,9 @@ pub async fn request_all<Q: DaemonRequest>(
 pub async fn request_mount<Q: DaemonRequest>(mount: &Mount, request: Q) -> Result<Q::Reply> {
     let failure = |what: &str| Failure::new(text::shown(&mount.at), what);
     let table = std::fs::read_to_string(SOCKETS).unwrap_or_default();
-    let socket = listening(&table).into_iter().find(|socket| socket.device == mount.device);
+    // The daemon of an earlier mount with this device number may still be saving its changes.
+    let sockets = listening(&table).into_iter().filter(|socket| socket.device == mount.device);
+    let socket = sockets.max_by_key(|socket| (start_time(socket.pid), socket.pid));
     let Some(socket) = socket else {
         return Err(failure("its daemon cannot be reached").hint(
             "if the daemon has exited, unmount and mount again; otherwise it is older than this dfs, or in another network namespace",
@@ -98,6 +100,12 @@ pub async fn request_mount<Q: DaemonRequest>(mount: &Mount, request: Q) -> Resul
             Err(failure(&what).hint(hint))
         }
     }
+}
+
+/// When a process has started, in clock ticks since boot (field 22 in proc_pid_stat(5)).
+fn start_time(pid: u32) -> Option<u64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(19)?.parse().ok()
 }
 
 async fn round_trip<Q: DaemonRequest>(
