@@ -73,6 +73,11 @@ impl Original {
             || entries(&self.acl) != entries(&dir.default_acl)
     }
 
+    /// The mode that the default ACL of this directory gives to a new entry, if it has one.
+    pub fn inherited_mode(&self, requested: NewMode) -> Option<u32> {
+        Some(self.default_acl.as_ref()?.inherited(requested.mode).mode())
+    }
+
     /// The part of `mode` that the new inode may have before it has its group and ACL.
     pub fn initial_mode(&self, mode: u32) -> u32 {
         let mode = self.limit(mode);

@@ -48,7 +48,7 @@ fn regression_files_that_sync_derives_from_a_restricted_one_stay_restricted() {
 fn regression_restrictions_survive_moved_directories_replaced_names_and_restores() {
     // Changes on the server and on the laptop, a command after the first run, and where the secret
     // then is.
-    const CASES: [(&str, &str, &str, &str); 13] = [
+    const CASES: [(&str, &str, &str, &str); 15] = [
         (":", "mv a a.old; mkdir a", ":", "a.old/f"),
         (":", "rm -r e; mv a e", ":", "e/f"),
         (":", "mv e e.old; mv a e", ":", "e/f"),
@@ -57,6 +57,8 @@ fn regression_restrictions_survive_moved_directories_replaced_names_and_restores
         ("mv a theirs", "mv a new", ":", "new/f"),
         ("rm -r a", "mv a new", ":", "new/f"),
         ("rm -r a; echo x >a", "echo b >>a/f", ":", "a.conflict-*/f"),
+        ("rm -r a; mkdir -m 775 a", "echo b >>a/f", ":", "a/f"),
+        ("mv a t; mv e a; mv t e", "echo b >>a/f", ":", "a/f.conflict-*"),
         ("rm s; mkdir s", "echo b >>s", ":", "s.conflict-*"),
         ("rm s; echo x >s", "sed -i s/t/tt/ s", ":", "s.conflict-*"),
         ("echo x >>s", ":", "dfs sync . --restore s", "s.restored-1"),
@@ -64,7 +66,8 @@ fn regression_restrictions_survive_moved_directories_replaced_names_and_restores
         ("rm -r a", ":", "dfs sync . --restore a", "a/f"),
     ];
     world::run(LIMIT, |w| {
-        let tree = "umask 007; mkdir $n $n/a $n/e; echo secret | tee $n/a/f $n/s; echo x >$n/e/f
+        let tree = "umask 007; mkdir -p $n/a/d $n/e/d; echo x >$n/e/d/g; echo y >$n/a/d/g
+                    echo secret | tee $n/a/f $n/s; echo x >$n/e/f
                     chown -R alice $n; chgrp grants $n/a $n/s";
         let seed = format!("{PROJECT}; for n in $(seq 0 {}); do {tree}; done", CASES.len() - 1);
         let team = Team::new(w, &seed);
@@ -77,11 +80,44 @@ fn regression_restrictions_survive_moved_directories_replaced_names_and_restores
             let files = "find . -type f ! -path './.dfs-sync/*' | sort | xargs cksum";
             let local = team.on_laptop("alice", &format!("cd {n}; {files}"));
             assert_eq!(local, shell::script(LIMIT, &dir, files), "{there}; {here}");
-            assert!(here.contains(">>") || there != ":" || !local.contains("conflict"), "{local}");
+            let copies = shell::script(LIMIT, &dir, "find . -name '*.conflict-*'");
+            assert!(there != ":" || copies.is_empty(), "{here}: {copies}");
             shell::script(LIMIT, &dir, &format!("grep -q secret {secret}"));
             let read = team.as_account("bob", dir, "grep -rls secret . || :");
             assert_eq!(read, "", "{there}; {here}; {after}");
         }
+    });
+}
+
+#[test]
+fn regression_replacement_of_a_synced_entry_follows_the_default_acl() {
+    world::run(LIMIT, |w| {
+        let team = Team::new(w, &format!("{PROJECT}; setfacl -m d:g::rwx,d:o::- ."));
+        let script = "mkdir p; cd p; mkdir d; echo 1 | tee same new saved chosen >/dev/null
+            dfs sync . --remote /p --once; mkdir ../old; mv d same new ../old; mkdir d
+            echo 1 >same; echo 2 >new; chmod 644 chosen
+            mv saved saved~; dfs sync . --once; echo 2 >saved; dfs sync . --once";
+        team.on_laptop("bob", script);
+        let modes = shell::script(LIMIT, &team.host.at("p"), "stat -c %a d same new saved chosen");
+        assert_eq!(modes, "2770\n660\n660\n660\n644\n");
+    });
+}
+
+#[test]
+fn regression_killed_sync_leaves_swapped_files_with_their_permissions() {
+    world::run(LIMIT, |w| {
+        let files = "for n in $(seq 12); do echo secret$n >s$n; echo public$n >p$n; done";
+        let seed = format!("{PROJECT}; umask 007; {files}; chown alice *; chgrp grants s*");
+        let team = Team::new(w, &seed);
+        // The result must be the same wherever the kills interrupt it.
+        let script = "mkdir p; cd p; dfs sync . --remote /p --once
+            for n in $(seq 12); do mv s$n t; mv p$n s$n; mv t p$n; done
+            for time in $(seq 0.1 0.05 0.6); do timeout -s KILL $time dfs sync . --once || :; done
+            dfs sync . --once";
+        team.on_laptop("alice", script);
+        let all =
+            "for word in secret public; do stat -c '%g %a' $(grep -l $word *) | sort -u; done";
+        assert_eq!(shell::script(LIMIT, &team.host.at("p"), all), "3001 660\n3000 660\n");
     });
 }
 

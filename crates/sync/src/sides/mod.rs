@@ -6,7 +6,7 @@ pub mod content;
 pub mod download;
 pub mod guard;
 mod limits;
-mod permissions;
+pub mod permissions;
 pub mod remote;
 pub mod rename;
 mod replacement;

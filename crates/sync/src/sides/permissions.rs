@@ -6,24 +6,21 @@
 use super::LocalEntry;
 use super::remote::Remote;
 use crate::error::StepError;
-use crate::local::fs::{Location, OWNER_ACCESS, Root, Stamp, creation_time};
+use crate::local::fs::{Location, OWNER_ACCESS, Root, creation_time};
 use crate::state::journal::{Journal, Record, Skipped};
 use crate::state::log::Log;
 use dfs_core::Code;
-use dfs_core::attr::{Attr, S_ISGID, S_ISVTX};
+use dfs_core::attr::{Attr, Kind, NewMode, S_ISGID, S_ISVTX};
 use dfs_core::new_inode::Original;
 use dfs_core::sync::{Direction, EntryContent, Inodes, RemoteState, SyncedAttrs};
 use dfs_core::time::Timestamp;
 use dfs_paths::client::Entry;
+use dfs_paths::path::split;
 use dfs_paths::transfer::omission::Omission;
 use dfs_paths::{copy_access, local};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
-
-/// The number of files whose permissions are remembered without a record.
-const DEPARTED_MAX: usize = 10_000;
 
 /// Decides and sets the permissions of the server's entries.
 pub struct Permissions {
@@ -32,17 +29,6 @@ pub struct Permissions {
     journal: Arc<Mutex<Journal>>,
     direction: Direction,
     log: Log,
-    /// By local inode number.
-    departed: Mutex<BTreeMap<u64, Departed>>,
-}
-
-/// A synchronized local file or directory that is no longer at its path.
-struct Departed {
-    path: Vec<u8>,
-    /// Its status change time when it was recorded.
-    ctime: Timestamp,
-    /// Its permissions on the server, unless it was a public file.
-    original: Option<Original>,
 }
 
 /// How to create an entry on the server.
@@ -68,7 +54,7 @@ impl Permissions {
         direction: Direction,
         log: Log,
     ) -> Permissions {
-        Permissions { root, remote, journal, direction, log, departed: Mutex::default() }
+        Permissions { root, remote, journal, direction, log }
     }
 
     /// Reads the server's entry, and remembers its permissions.
@@ -78,13 +64,80 @@ impl Permissions {
         Ok(Some(there))
     }
 
-    /// Plans the creation of an entry whose local one has this mode.
+    /// Plans the creation of an entry whose local one has this mode, and notes it in the journal.
     pub fn creation(&self, path: &[u8], mode: u32, is_dir: bool) -> Result<Creation, StepError> {
-        let original = self.journal.lock().original(path)?;
-        Ok(Creation {
-            mode,
-            original: original.filter(|it| it.is_directory == is_dir && !it.is_public()),
-        })
+        let journal = self.journal.lock();
+        let original = journal.original(path)?;
+        let original = original.filter(|it| it.is_directory == is_dir && !it.is_public());
+        if original.is_some() {
+            journal.begin_creation(path)?;
+        }
+        Ok(Creation { mode, original })
+    }
+
+    /// Completes a creation that was interrupted, if the entry still has its initial mode. Returns
+    /// whether there was one.
+    pub async fn resume_creation(&self, path: &[u8]) -> Result<bool, StepError> {
+        let Some(original) = self.journal.lock().unfinished_creation(path)? else {
+            return Ok(false);
+        };
+        if let Some((local, made)) = self.root.meta(path)?.zip(self.remote.lookup(path).await?) {
+            let mode = local.mode() & 0o777 | if local.is_dir() { OWNER_ACCESS } else { 0 };
+            let is_initial = (made.attr.kind == Kind::Directory) == original.is_directory
+                && made.attr.mode & 0o077 & !original.initial_mode(mode) == 0;
+            if is_initial {
+                match self.remote.client.derive_permissions(&made.attr, &original, mode).await {
+                    // Another user has created this entry.
+                    Err(error) if error.code == Code::NotPermitted => {}
+                    derived => derived?,
+                }
+            }
+        }
+        self.journal.lock().end_creation(path)?;
+        Ok(true)
+    }
+
+    /// Applies the default ACL of the server's directory to a local entry that a program has created
+    /// in place of another, as if the local directory had that ACL. Returns whether it changed.
+    pub fn apply_default_acl(
+        &self,
+        path: &[u8],
+        here: &LocalEntry,
+        record: Option<&Record>,
+    ) -> Result<bool, StepError> {
+        let requested = NewMode::unpack(local::requested_mode(here.mode));
+        let is_recorded = record.is_some_and(|it| [0, here.stamp.ino].contains(&it.stamp.ino));
+        if is_recorded || requested.umask == 0 || !self.direction.may_change(true) {
+            return Ok(false);
+        }
+        let journal = self.journal.lock();
+        let former = match record {
+            Some(record) => Some(record.stored.state.kept.mode),
+            None => journal.original(path)?.map(|original| original.mode & 0o777),
+        };
+        let is_new = former.is_some_and(|mode| mode != here.state.kept.mode)
+            && journal.paths_of(Inodes { here: Some(here.stamp.ino), there: None })?.is_empty();
+        let dir = if is_new { journal.original(split(path).0)? } else { None };
+        drop(journal);
+        let mode = dir.and_then(|dir| dir.inherited_mode(requested)).filter(|it| *it != here.mode);
+        let Some(mode) = mode else { return Ok(false) };
+        let kept = SyncedAttrs { mode, mtime: here.stamp.mtime, ..here.state.kept };
+        here.location.set_attrs(kept, None, &here.stamp)?;
+        Ok(true)
+    }
+
+    /// Handles a server directory that has replaced the recorded one. If that one had other
+    /// permissions, the local changes of its files must not get those of the new one.
+    pub async fn note_replaced_directory(&self, path: &[u8]) -> Result<(), StepError> {
+        let Some(old) = self.journal.lock().original(path)?.filter(|old| !old.is_public()) else {
+            return Ok(());
+        };
+        match self.remote.read(path).await? {
+            Some((_, new)) if self.differs(path, &new)? => {
+                Ok(self.journal.lock().close_below(path, &old)?)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Gives a new entry the group and the ACLs of its original, if it has one.
@@ -93,11 +146,12 @@ impl Permissions {
         path: &[u8],
         Creation { mode, original }: Creation,
         made: Entry,
-    ) -> dfs_core::Result<Entry> {
+    ) -> Result<Entry, StepError> {
         let Some(original) = original else { return Ok(made) };
         Box::pin(self.remote.client.derive_permissions(&made.attr, &original, mode)).await?;
+        self.journal.lock().end_creation(path)?;
         let now = self.remote.lookup(path).await?.filter(|now| now.attr.ino == made.attr.ino);
-        let Attr { mode, has_xattrs, .. } = now.ok_or(Code::Stale)?.attr;
+        let Attr { mode, has_xattrs, .. } = now.ok_or(StepError::Changed)?.attr;
         Ok(Entry { attr: Attr { mode, has_xattrs, ..made.attr }, ..made })
     }
 
@@ -110,7 +164,7 @@ impl Permissions {
         self.adopt_original(path).await?;
         let creation = self.creation(path, mode | OWNER_ACCESS, true)?;
         Ok(match self.remote.make_dir(path, creation.initial_mode()).await {
-            Ok(made) => self.complete_creation(path, creation, made).await,
+            Ok(made) => Ok(self.complete_creation(path, creation, made).await?),
             failed => failed,
         })
     }
@@ -129,29 +183,6 @@ impl Permissions {
         }
         self.journal.lock().set_skipped(path, Skipped { mode: Some(local), mtime: None })?;
         Ok(made)
-    }
-
-    /// Remembers the permissions of a recorded entry that has left `path`, because it may turn up
-    /// under another name after its record is gone.
-    pub fn note_departure(
-        &self,
-        path: &[u8],
-        record: &Record,
-        here: Option<&LocalEntry>,
-    ) -> Result<(), StepError> {
-        let Stamp { ino, ctime, .. } = record.stamp;
-        if here.is_some_and(|here| here.stamp.ino == ino) {
-            return Ok(());
-        }
-        let original = self.journal.lock().original(path)?;
-        let mut departed = self.departed.lock();
-        if departed.get(&ino).is_none_or(|known| (&known.path[..], known.ctime) != (path, ctime)) {
-            if departed.len() >= DEPARTED_MAX {
-                departed.pop_first();
-            }
-            departed.insert(ino, Departed { path: path.to_vec(), ctime, original });
-        }
-        Ok(())
     }
 
     /// If a local entry is a synchronized one under a new name, it takes that one's permissions
@@ -199,10 +230,9 @@ impl Permissions {
             None => None,
         };
         // A concurrent step may already have given the former name to another file.
-        let departed = self.departed.lock();
-        let known = departed.get(&ino).filter(|it| is_same(it.ctime));
+        let known = self.journal.lock().departed(ino)?.filter(|it| is_same(it.ctime));
         let known = known.filter(|it| former.is_none_or(|former| *former == it.path));
-        let original = known.map_or(recorded, |it| it.original.clone());
+        let original = known.map_or(recorded, |it| it.original);
         Ok(original.filter(|it| it.is_directory == meta.is_dir() && !it.is_public()))
     }
 

@@ -3,6 +3,7 @@
 use super::Outcome;
 use crate::error::StepError;
 use crate::local::fs::{Location, OWNER_ACCESS, Stamp, is_absent};
+use crate::sides::permissions::Creation;
 use crate::sides::remote::remote_state;
 use crate::sides::{LocalEntry, Sides, content};
 use crate::state::journal::{Record, Skipped};
@@ -176,8 +177,9 @@ impl Sides {
         let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
         let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
         let if_version = Some(version).filter(|_| !planted(Fault::SyncUploadUnconditional));
-        let creation = self.permissions.creation(path, kept.mode, false)?;
-        let mode = creation.initial_mode();
+        let creation =
+            is_new.then(|| self.permissions.creation(path, kept.mode, false)).transpose()?;
+        let mode = creation.as_ref().map_or(kept.mode, Creation::initial_mode);
         let header = Header { size, mode, mtime: kept.mtime, if_version, empty };
         let (mut here, checksum, sent) = Box::pin(self.send(path, here, header)).await?;
         let mut entry = match sent {
@@ -187,7 +189,7 @@ impl Sides {
         if !self.has_name(path, &entry).await? {
             return Err(StepError::Changed);
         }
-        if is_new {
+        if let Some(creation) = creation {
             entry = Box::pin(self.permissions.complete_creation(path, creation, entry)).await?;
         }
         let made = remote_state(&entry)?;

@@ -3,6 +3,7 @@
 mod batch;
 mod copy;
 mod examine;
+mod permissions;
 
 use crate::error::{Refusal, StepError};
 use crate::local::fs::{Stamp, rename_new};
@@ -91,15 +92,18 @@ async fn guard(sides: &Sides, found: &Examination, context: StepContext) -> Resu
 async fn advance(sides: &Sides, path: &[u8], context: StepContext) -> Result<Outcome, StepError> {
     let found = Box::pin(sides.examine(path, context.unsettled)).await?;
     guard(sides, &found, context).await?;
-    if let Some(record) = &found.record {
-        sides.permissions.note_departure(path, record, found.local.as_ref())?;
+    let local_ino = found.local.as_ref().map(|local| local.stamp.ino);
+    if let Some(record) = found.record.as_ref().filter(|it| Some(it.stamp.ino) != local_ino) {
+        sides.journal.lock().note_departure(path, record.stamp)?;
     }
     match (&found.origin, found.action) {
         (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
-        (None, OneWay::Step(_)) if must_make_room(sides, path, &found).await? => {
-            Box::pin(sides.conflicts.move_remote_aside(path)).await.map(Outcome::Copied)
-        }
         (None, OneWay::Step(step)) => {
+            if let Some(outcome) =
+                Box::pin(permissions::prepare(sides, path, &found, context)).await?
+            {
+                return Ok(outcome);
+            }
             let ino = found.remote.as_ref().map(|remote| remote.ino);
             let is_behind =
                 || ino.is_some_and(|ino| sides.journal.lock().is_replaced_by(path, ino));
@@ -118,20 +122,6 @@ async fn advance(sides: &Sides, path: &[u8], context: StepContext) -> Result<Out
             Ok(Outcome::Again { last: false })
         }
     }
-}
-
-/// Whether a restricted directory was moved over one with other permissions. As with rename(2), its
-/// entries must not end up in that one.
-async fn must_make_room(
-    sides: &Sides,
-    path: &[u8],
-    found: &Examination,
-) -> Result<bool, StepError> {
-    let is_dir = |state: &State| state.thing == EntryContent::Directory;
-    Ok(found.local.as_ref().is_some_and(|local| is_dir(&local.state))
-        && found.remote.as_ref().is_some_and(|remote| is_dir(&remote.state))
-        && sides.direction.may_change(false)
-        && Box::pin(sides.permissions.is_wrong_directory(path)).await?)
 }
 
 /// The report about a file that the destination of a one-way sync has changed.

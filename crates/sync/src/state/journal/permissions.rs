@@ -1,12 +1,13 @@
 //! What the journal knows about permissions that the two sides do not share.
 
 use super::{Journal, failure};
+use crate::local::fs::Stamp;
 use dfs_core::access::Acl;
 use dfs_core::new_inode::Original;
-use dfs_core::sync::{SyncedAttrs, above};
+use dfs_core::sync::{EntryContent, State, SyncedAttrs, above};
 use dfs_core::time::Timestamp;
 use dfs_paths::failure::Result;
-use rusqlite::{Connection, OptionalExtension, Row, params};
+use rusqlite::{Connection, OptionalExtension, Params, Row, params};
 use std::collections::BTreeMap;
 
 pub(super) const TABLES: &str = "
@@ -14,7 +15,36 @@ pub(super) const TABLES: &str = "
         gid INTEGER NOT NULL, mode INTEGER NOT NULL, is_directory INTEGER NOT NULL,
         acl BLOB, default_acl BLOB) WITHOUT ROWID;
     CREATE TABLE IF NOT EXISTS skipped (path BLOB PRIMARY KEY, mode INTEGER, seconds INTEGER,
-        nanos INTEGER) WITHOUT ROWID;";
+        nanos INTEGER) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS unfinished (path BLOB PRIMARY KEY, uid INTEGER NOT NULL,
+        gid INTEGER NOT NULL, mode INTEGER NOT NULL, is_directory INTEGER NOT NULL,
+        acl BLOB, default_acl BLOB) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS departed (path BLOB NOT NULL, uid INTEGER, gid INTEGER,
+        mode INTEGER, is_directory INTEGER, acl BLOB, default_acl BLOB,
+        ino INTEGER NOT NULL UNIQUE, seconds INTEGER NOT NULL, nanos INTEGER NOT NULL);";
+
+/// The number of local inodes whose permissions are remembered without a record.
+const DEPARTED_MAX: i64 = 100_000;
+
+/// A synchronized local file or directory that is no longer at its path.
+pub struct Departed {
+    pub path: Vec<u8>,
+    /// Its status change time when it was recorded.
+    pub ctime: Timestamp,
+    /// Its permissions on the server, unless it was a public file.
+    pub original: Option<Original>,
+}
+
+/// Reads the columns that `originals`, `unfinished` and `departed` share.
+fn read_original(row: &Row<'_>) -> rusqlite::Result<Original> {
+    let acl = |column| {
+        let bytes = row.get::<_, Option<Vec<u8>>>(column)?;
+        let acl = bytes.map(|bytes| Acl::decode(&bytes)).transpose();
+        acl.map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
+    };
+    let (uid, gid, mode, is_directory) = (row.get(1)?, row.get(2)?, row.get(3)?, row.get(4)?);
+    Ok(Original { uid, gid, mode, is_directory, acl: acl(5)?, default_acl: acl(6)? })
+}
 
 /// Local attributes that the server's entry does not get. They do not count as changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,19 +97,71 @@ impl Journal {
     /// The permissions that a new server entry at `path` derives from: those last seen there, or
     /// those of the file that the local one came from. `None` for a public file.
     pub fn original(&self, path: &[u8]) -> Result<Option<Original>> {
-        let original = |row: &Row<'_>| {
-            let acl = |column| {
-                let bytes = row.get::<_, Option<Vec<u8>>>(column)?;
-                let acl = bytes.map(|bytes| Acl::decode(&bytes)).transpose();
-                acl.map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
-            };
-            let (uid, gid, mode, is_directory) =
-                (row.get(1)?, row.get(2)?, row.get(3)?, row.get(4)?);
-            Ok(Original { uid, gid, mode, is_directory, acl: acl(5)?, default_acl: acl(6)? })
-        };
-        let statement = self.db.prepare_cached("SELECT * FROM originals WHERE path = ?1");
-        let found = statement.and_then(|mut it| it.query_row([path], original).optional());
+        self.select("SELECT * FROM originals WHERE path = ?1", params![path], read_original)
+    }
+
+    fn select<T>(
+        &self,
+        sql: &str,
+        key: impl Params,
+        read: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Option<T>> {
+        let found =
+            self.db.prepare_cached(sql).and_then(|mut it| it.query_row(key, read).optional());
         found.map_err(|error| failure(&self.file, &error))
+    }
+
+    /// Notes that a new server entry at `path` is about to derive its permissions from the original.
+    pub fn begin_creation(&self, path: &[u8]) -> Result<()> {
+        let sql = "INSERT OR REPLACE INTO unfinished SELECT * FROM originals WHERE path = ?1";
+        self.run(sql, params![path])
+    }
+
+    /// That original, until [`end_creation`](Journal::end_creation).
+    pub fn unfinished_creation(&self, path: &[u8]) -> Result<Option<Original>> {
+        self.select("SELECT * FROM unfinished WHERE path = ?1", params![path], read_original)
+    }
+
+    /// Notes that the entry has its permissions, or was not created.
+    pub fn end_creation(&self, path: &[u8]) -> Result<()> {
+        self.run("DELETE FROM unfinished WHERE path = ?1", params![path])
+    }
+
+    /// What was known about the local inode `ino` when it left its recorded path.
+    pub fn departed(&self, ino: u64) -> Result<Option<Departed>> {
+        self.select("SELECT * FROM departed WHERE ino = ?1", params![ino as i64], |row| {
+            let original = row.get::<_, Option<u32>>(1)?.map(|_| read_original(row)).transpose()?;
+            let ctime = Timestamp { seconds: row.get(8)?, nanos: row.get(9)? };
+            Ok(Departed { path: row.get(0)?, ctime, original })
+        })
+    }
+
+    /// Notes that the inode with this recorded stamp has left `path`. The first note counts, because
+    /// another entry's permissions take the path afterwards.
+    pub fn note_departure(&self, path: &[u8], Stamp { ino, ctime, .. }: Stamp) -> Result<()> {
+        if self.departed(ino)?.is_some_and(|known| (&known.path[..], known.ctime) == (path, ctime))
+        {
+            return Ok(());
+        }
+        let sql = "INSERT OR REPLACE INTO departed
+            SELECT ?1, uid, gid, mode, is_directory, acl, default_acl, ?2, ?3, ?4
+            FROM (SELECT 1) LEFT JOIN originals ON path = ?1";
+        self.run(sql, params![path, ino as i64, ctime.seconds, ctime.nanos])?;
+        let oldest = self.db.last_insert_rowid() - DEPARTED_MAX;
+        self.run("DELETE FROM departed WHERE rowid <= ?1", params![oldest])
+    }
+
+    /// Closes what derives from the recorded entries below `dir` to other users, until their
+    /// permissions are observed again.
+    pub fn close_below(&self, dir: &[u8], like: &Original) -> Result<()> {
+        self.run("BEGIN", params![])?;
+        for (path, record) in self.below(dir) {
+            let State { thing, kept } = &record.stored.state;
+            let (mode, is_directory) = (kept.mode & 0o700, *thing == EntryContent::Directory);
+            let private = Original { mode, is_directory, acl: None, default_acl: None, ..*like };
+            self.set_original(path, Some(&private))?;
+        }
+        self.run("COMMIT", params![])
     }
 
     /// Replaces the [`original`](Journal::original) of a path.
@@ -152,6 +234,8 @@ impl Journal {
     pub(super) fn forget_permissions(&mut self) -> Result<()> {
         self.skipped.clear();
         self.run("DELETE FROM skipped", params![])?;
+        self.run("DELETE FROM unfinished", params![])?;
+        self.run("DELETE FROM departed", params![])?;
         self.run("DELETE FROM originals", params![])
     }
 }

@@ -1,0 +1,37 @@
+//! Work that must precede a step, so that the step gives no entry the wrong permissions.
+
+use super::examine::Examination;
+use super::{Outcome, StepContext};
+use crate::error::StepError;
+use crate::sides::Sides;
+use dfs_core::sync::{EntryContent, State};
+
+/// Returns an outcome if something was changed, so that the examination is outdated.
+pub async fn prepare(
+    sides: &Sides,
+    path: &[u8],
+    found: &Examination,
+    context: StepContext,
+) -> Result<Option<Outcome>, StepError> {
+    let (permissions, again) = (&sides.permissions, Some(Outcome::Again { last: false }));
+    if permissions.resume_creation(path).await? {
+        return Ok(again);
+    }
+    let Some(local) = &found.local else { return Ok(None) };
+    if permissions.apply_default_acl(path, local, found.record.as_ref())? {
+        return Ok(again);
+    }
+    let is_dir = |state: &State| state.thing == EntryContent::Directory;
+    let remote = found.remote.as_ref().filter(|it| is_dir(&it.state) && is_dir(&local.state));
+    let Some(remote) = remote.filter(|_| sides.direction.may_change(false)) else {
+        return Ok(None);
+    };
+    // As with rename(2), the entries of a moved directory must not end up in the one it replaces.
+    if permissions.is_wrong_directory(path).await? {
+        return Ok(Some(Outcome::Copied(sides.conflicts.move_remote_aside(path).await?)));
+    }
+    if !context.last && sides.journal.lock().is_replaced_by(path, remote.ino) {
+        permissions.note_replaced_directory(path).await?;
+    }
+    Ok(None)
+}
