@@ -45,32 +45,35 @@ impl Conflicts {
         if self.direction.may_change(true) {
             return self.rename_to_copy(&here.at(), path);
         }
-        let copy = self.rename_remote(path).await?;
-        let event = format!("conflict; the server's version is now {}", text::safe(&copy));
-        self.log.event(path, &event);
-        self.journal.lock().set(path, None)?;
-        Ok(copy)
+        for attempt in 0..ATTEMPTS {
+            let copy = self.copy_of(path, attempt);
+            match self.remote.rename(path, &copy).await {
+                Err(error) if error.code == Code::Exists => continue,
+                renamed => renamed?,
+            }
+            let event = format!("conflict; the server's version is now {}", text::safe(&copy));
+            self.log.event(path, &event);
+            self.journal.lock().set(path, None)?;
+            return Ok(copy);
+        }
+        Err(StepError::Changed)
     }
 
     /// Frees the name of a server directory, and returns its new path. Its records move along, so
     /// the local deletions and renames of its entries still apply to them.
     pub async fn move_remote_aside(&self, path: &[u8]) -> Result<Vec<u8>, StepError> {
-        let copy = self.rename_remote(path).await?;
+        let is_free = |copy: &Vec<u8>| self.journal.lock().get(copy).is_none();
+        let copy = (0..ATTEMPTS).map(|attempt| self.copy_of(path, attempt)).find(is_free);
+        let copy = copy.ok_or(StepError::Changed)?;
+        // First, because the server can announce the new name before it replies.
+        self.journal.lock().rename(path, &copy)?;
+        if let Err(error) = self.remote.rename(path, &copy).await {
+            self.journal.lock().rename(&copy, path)?;
+            return Err(error.into());
+        }
         let event = format!("replaced; the server's directory is now {}", text::safe(&copy));
         self.log.event(path, &event);
-        self.journal.lock().rename(path, &copy)?;
         Ok(copy)
-    }
-
-    async fn rename_remote(&self, path: &[u8]) -> Result<Vec<u8>, StepError> {
-        for attempt in 0..ATTEMPTS {
-            let copy = self.copy_of(path, attempt);
-            match self.remote.rename(path, &copy).await {
-                Err(error) if error.code == Code::Exists => {}
-                renamed => return Ok(renamed.map(|()| copy)?),
-            }
-        }
-        Err(StepError::Changed)
     }
 
     /// Renames a local entry to a conflict copy of `path`, and returns the new path.
