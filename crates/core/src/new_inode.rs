@@ -60,8 +60,8 @@ impl Original {
         self.acl.is_none() && self.default_acl.is_none() && group == other && other & 0o4 != 0
     }
 
-    /// Whether it may exclude a user that a new entry of `dir` with the usual mode would admit, for a
-    /// reason other than the mode of a file.
+    /// Whether it may exclude a user that a new entry of `dir` with the usual mode would admit, for
+    /// a reason other than the mode of a file.
     pub fn is_restricted_within(&self, dir: &Original) -> bool {
         let entries = |acl: &Option<Acl>| {
             let all = acl.iter().filter(|acl| !acl.is_mode()).flat_map(Acl::entries);

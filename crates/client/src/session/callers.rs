@@ -24,7 +24,8 @@ impl Session {
         self.state().acts_as.clone().filter(|_| !self.multiuser)
     }
 
-    /// The features for a control stream. The callers of a `multiuser` mount have their own accounts.
+    /// The features for a control stream. The callers of a `multiuser` mount have their own
+    /// accounts.
     pub(super) fn features(&self) -> Vec<String> {
         let mut features = establish::features();
         features.retain(|feature| !self.multiuser || feature != negotiate::ACCOUNT);

@@ -88,7 +88,8 @@ impl Vfs {
         known.is_some_and(|(user, attr)| self.permits(&user, &attr, EXEC) == Some(true))
     }
 
-    /// Applies a local change of an inode's mode or ACL to the kernel, which has not done so itself.
+    /// Applies a local change of an inode's mode or ACL to the kernel, which has not done so
+    /// itself.
     #[doc(hidden)]
     pub async fn permissions_changed(&self, ino: Ino) {
         if !self.checks_permissions() || self.is_searchable(ino) {

@@ -54,8 +54,8 @@ impl OwnerMap {
         }
     }
 
-    /// The server's group after a `chown` to the local group `gid`, for a file that has the server's
-    /// group `current`. Setting the group that the file already shows changes nothing.
+    /// The server's group after a `chown` to the local group `gid`, for a file that has the
+    /// server's group `current`. Setting the group that the file already shows changes nothing.
     pub fn group_after_chown(&self, gid: u32, current: u32) -> u32 {
         if self.to_local(0, current).1 == gid { current } else { self.group_to_server(gid) }
     }

@@ -97,8 +97,9 @@ impl Permissions {
         Ok(true)
     }
 
-    /// Applies the default ACL of the server's directory to a local entry that a program has created
-    /// in place of another, as if the local directory had that ACL. Returns whether it changed.
+    /// Applies the default ACL of the server's directory to a local entry that a program has
+    /// created in place of another, as if the local directory had that ACL. Returns whether it
+    /// changed.
     pub fn apply_default_acl(
         &self,
         path: &[u8],

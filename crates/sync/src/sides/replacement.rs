@@ -118,8 +118,8 @@ impl Replacer {
         Ok(self.journal.lock().end_replacement(&held.name)?)
     }
 
-    /// Adds a file to the kept ones, and returns its ID. A restored copy is a new file to the server,
-    /// so only its mode can carry a restriction.
+    /// Adds a file to the kept ones, and returns its ID. A restored copy is a new file to the
+    /// server, so only its mode can carry a restriction.
     pub fn keep(
         &self,
         from: &Path,

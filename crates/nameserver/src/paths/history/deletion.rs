@@ -102,8 +102,8 @@ pub(super) fn choose(
     Ok(Choice { entries, copies, taken, left })
 }
 
-/// Counts the paths of `others` that went with the chosen entries at and below `path`, and are still
-/// missing. One deletion is a burst of removals by one user.
+/// Counts the paths of `others` that went with the chosen entries at and below `path`, and are
+/// still missing. One deletion is a burst of removals by one user.
 pub(super) fn left_of_others(
     cx: &Context<'_>,
     store: &dyn Read,

@@ -111,7 +111,8 @@ impl Journal {
         found.map_err(|error| failure(&self.file, &error))
     }
 
-    /// Notes that a new server entry at `path` is about to derive its permissions from the original.
+    /// Notes that a new server entry at `path` is about to derive its permissions from the
+    /// original.
     pub fn begin_creation(&self, path: &[u8]) -> Result<()> {
         let sql = "INSERT OR REPLACE INTO unfinished SELECT * FROM originals WHERE path = ?1";
         self.run(sql, params![path])
@@ -136,8 +137,8 @@ impl Journal {
         })
     }
 
-    /// Notes that the inode with this recorded stamp has left `path`. The first note counts, because
-    /// another entry's permissions take the path afterwards.
+    /// Notes that the inode with this recorded stamp has left `path`. The first note counts,
+    /// because another entry's permissions take the path afterwards.
     pub fn note_departure(&self, path: &[u8], Stamp { ino, ctime, .. }: Stamp) -> Result<()> {
         if self.departed(ino)?.is_some_and(|known| (&known.path[..], known.ctime) == (path, ctime))
         {
@@ -183,7 +184,8 @@ impl Journal {
         self.get(path).is_some_and(|record| ![0, ino].contains(&record.stored.ino))
     }
 
-    /// Notes the permissions of the server's inode `ino`, unless the local entry comes from another.
+    /// Notes the permissions of the server's inode `ino`, unless the local entry comes from
+    /// another.
     pub fn observe(&self, path: &[u8], ino: u64, seen: &Original) -> Result<()> {
         if self.is_replaced_by(path, ino) { Ok(()) } else { self.set_original(path, Some(seen)) }
     }
