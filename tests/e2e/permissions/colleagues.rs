@@ -76,12 +76,12 @@ fn regression_restrictions_survive_moved_directories_replaced_names_and_restores
             team.on_laptop("alice", &format!("mkdir {n}; dfs sync {n} --remote /p/{n} --once"));
             shell::script(LIMIT, &dir, there);
             let runs = format!("cd {n}; {here}; dfs sync . --once; {after}; dfs sync . --once");
-            team.on_laptop("alice", &runs);
+            let log = team.on_laptop("alice", &format!("exec 2>&1; {runs}"));
             let files = "find . -type f ! -path './.dfs-sync/*' | sort | xargs cksum";
             let local = team.on_laptop("alice", &format!("cd {n}; {files}"));
             assert_eq!(local, shell::script(LIMIT, &dir, files), "{there}; {here}");
             let copies = shell::script(LIMIT, &dir, "find . -name '*.conflict-*'");
-            assert!(there != ":" || copies.is_empty(), "{here}: {copies}");
+            assert!(there != ":" || copies.is_empty(), "{here}: {copies}{log}");
             shell::script(LIMIT, &dir, &format!("grep -q secret {secret}"));
             let read = team.as_account("bob", dir, "grep -rls secret . || :");
             assert_eq!(read, "", "{there}; {here}; {after}");

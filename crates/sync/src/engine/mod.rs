@@ -279,6 +279,12 @@ impl Engine {
             self.rename(path, from.clone(), *follow);
             return Ok(());
         }
+        if let Ok(Outcome::Replaced(copy)) = &outcome
+            && self.queue.take(&path, copy)
+        {
+            self.move_aside(path, copy.clone());
+            return Ok(());
+        }
         let was_refused = self.done(&path);
         if releases_entries(&outcome) {
             self.unblock(&path);
@@ -301,7 +307,7 @@ impl Engine {
                 return Ok(());
             }
             // A step is in flight at the source, so nothing is removed yet.
-            Ok(Outcome::Renamed(..)) => {
+            Ok(Outcome::Renamed(..) | Outcome::Replaced(_)) => {
                 self.queue.add(&path, now + RENAME_RETRY_DELAY, false);
                 self.attempts.insert(path, attempts);
                 return Ok(());
@@ -426,6 +432,17 @@ impl Engine {
             let renamed =
                 sides.access.run(&[&from, &path], || sides.rename(&from, &path, follow)).await;
             vec![(path, renamed.map(|()| Outcome::Again { last: false }))]
+        }));
+    }
+
+    /// Frees the name of a directory on the server. Both trees stay claimed, as for a rename.
+    fn move_aside(&mut self, path: Vec<u8>, copy: Vec<u8>) {
+        self.renaming.insert(path.clone(), copy.clone());
+        let sides = self.sides.clone();
+        self.tasks.spawn(dfs_threads::boxed(async move {
+            let rename = || sides.conflicts.move_remote_aside(&path, &copy);
+            let moved = sides.access.run(&[&path, &copy], rename).await;
+            vec![(path, moved.map(|()| Outcome::Copied(copy)))]
         }));
     }
 

@@ -59,21 +59,20 @@ impl Conflicts {
         Err(StepError::Changed)
     }
 
-    /// Frees the name of a server directory, and returns its new path. Its records move along, so
-    /// the local deletions and renames of its entries still apply to them.
-    pub async fn move_remote_aside(&self, path: &[u8]) -> Result<Vec<u8>, StepError> {
+    /// A path for a conflict copy that has no record.
+    pub fn unrecorded_copy_of(&self, path: &[u8]) -> Result<Vec<u8>, StepError> {
         let is_free = |copy: &Vec<u8>| self.journal.lock().get(copy).is_none();
         let copy = (0..ATTEMPTS).map(|attempt| self.copy_of(path, attempt)).find(is_free);
-        let copy = copy.ok_or(StepError::Changed)?;
-        // First, because the server can announce the new name before it replies.
-        self.journal.lock().rename(path, &copy)?;
-        if let Err(error) = self.remote.rename(path, &copy).await {
-            self.journal.lock().rename(&copy, path)?;
-            return Err(error.into());
-        }
-        let event = format!("replaced; the server's directory is now {}", text::safe(&copy));
+        copy.ok_or(StepError::Changed)
+    }
+
+    /// Renames a server directory to `copy`. Its records move along, so the local deletions and
+    /// renames of its entries still apply to them. Neither tree may have a step in flight.
+    pub async fn move_remote_aside(&self, path: &[u8], copy: &[u8]) -> Result<(), StepError> {
+        self.remote.rename(path, copy).await?;
+        let event = format!("replaced; the server's directory is now {}", text::safe(copy));
         self.log.event(path, &event);
-        Ok(copy)
+        Ok(self.journal.lock().rename(path, copy)?)
     }
 
     /// Renames a local entry to a conflict copy of `path`, and returns the new path.

@@ -45,6 +45,8 @@ pub enum Outcome {
     Copied(Vec<u8>),
     /// The entry was renamed from this path, and the other side must follow.
     Renamed(Vec<u8>, Follow),
+    /// The server's directory was replaced locally, and must move to this path.
+    Replaced(Vec<u8>),
     /// The file is large, and must wait until fewer such files are in transit.
     Deferred,
 }

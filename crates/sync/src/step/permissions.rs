@@ -28,7 +28,7 @@ pub async fn prepare(
     };
     // As with rename(2), the entries of a moved directory must not end up in the one it replaces.
     if permissions.is_wrong_directory(path).await? {
-        return Ok(Some(Outcome::Copied(sides.conflicts.move_remote_aside(path).await?)));
+        return Ok(Some(Outcome::Replaced(sides.conflicts.unrecorded_copy_of(path)?)));
     }
     if !context.last && sides.journal.lock().is_replaced_by(path, remote.ino) {
         permissions.note_replaced_directory(path).await?;
