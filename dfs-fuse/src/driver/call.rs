@@ -85,7 +85,7 @@ impl<'a> Call<'a> {
         if self.ino == self.driver.vfs.root() { self.admitted(Admission::ByWork) } else { self }
     }
 
-    /// Refuses a request of a replay thread that could change something, or of a user whom the
+    /// Refuses a request of a replay thread that could change something, or of a user that the
     /// mount does not serve. Returns any other reply.
     fn screen<R: Fail>(&self, reply: R) -> Option<R> {
         match self.tracked {

@@ -1,4 +1,4 @@
-//! Decides whether a mount is personal, and whom it serves
+//! Decides whether a mount is personal, and which local user it serves
 //! (`docs/internals/design/personal-mounts.md`).
 
 use super::mounting;

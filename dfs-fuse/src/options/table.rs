@@ -59,7 +59,7 @@ sections! { |o, text|
         /// Allow or deny access by other users.
         /// Default: allowed for root; users need `user_allow_other` in `/etc/fuse.conf`
         "allow_other" => o.allow_other = Some(true), "noallow_other" => o.allow_other = Some(false);
-        /// With an `--as` login, the local user for whom root makes a
+        /// With an `--as` login, the local user of a
         /// [personal mount](../guide/mount.md#personal-mounts). Implies `nodev,nosuid`.
         /// Default: the mounting user; that user's primary group
         "uid=USER" => value::user(text)?, "gid=GROUP" => value::group(text)?;
