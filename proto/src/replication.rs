@@ -144,8 +144,9 @@ impl Replicator {
             return Box::pin(self.write_each(&stores, quorum, &header, &bytes)).await;
         }
         match Box::pin(write_chain(chain, header.clone(), bytes.clone())).await {
-            // A store may also be refused by the next one.
-            Err(error) if is_fault_of_store(&error) || error.code.is_repeated() => {}
+            Err(error) if is_fault_of_store(&error) => {}
+            // A store may also be refused by the next one, for example because it was revoked.
+            Err(error) if error.code.is_repeated() || error.code == Code::NotPermitted => {}
             done => return done,
         }
         let began = Instant::now();
@@ -169,7 +170,7 @@ impl Replicator {
         let (report, mut results) = mpsc::channel(stores.len().max(1));
         let (mut left, mut running, mut written) =
             (stores.iter(), Vec::<(&str, Silence)>::new(), 0);
-        let mut cause = "no file store is available".to_owned();
+        let (mut fault, mut refusal) = (None, None);
         loop {
             // Until one store has finished, the delay may be this host's.
             let limit = STORE_STALL * if written == 0 { wanted as u32 } else { 1 };
@@ -190,7 +191,8 @@ impl Replicator {
             }
             running = timely.into_iter().chain(overdue).collect();
             if running.is_empty() {
-                return Err(FsError::new(Code::Unavailable, cause));
+                let none = || FsError::new(Code::Unavailable, "no file store is available");
+                return Err(fault.or(refusal).unwrap_or_else(none));
             }
             let Ok(Some((store, result))) = timeout(TICK, results.recv()).await else {
                 running.iter_mut().for_each(|(_, silence)| _ = silence.tick());
@@ -200,7 +202,13 @@ impl Replicator {
             match result {
                 Ok(()) => written += 1,
                 Err(error) if is_fault_of_store(&error) => {
-                    cause = format!("{store}: {}", error.message);
+                    let cause = format!("{store}: {}", error.message);
+                    fault = Some(FsError::new(Code::Unavailable, cause));
+                    continue;
+                }
+                // A store with outdated keys refuses a capability that the others accept.
+                Err(error) if error.code == Code::NotPermitted => {
+                    refusal = Some(error);
                     continue;
                 }
                 Err(error) => return Err(error),
