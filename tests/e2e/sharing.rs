@@ -213,7 +213,8 @@ fn sharing_reader_keeps_its_working_directory_and_follows_a_move() {
         let mut command = Command::new("sleep");
         command.arg("1000").current_dir(reader.at("t/d0"));
         let program = shell::Running::start(command);
-        take_over(&server, &writer);
+        // The reader soon looks up its working directory, which recalls those directories.
+        without_round_trip((&server, &writer), &files(&writer), |path| chmod(path, 0o700));
         assert_eq!(program.work_dir(), reader.at("t/d0"));
         fs::rename(writer.at("t/d0"), writer.at("t/moved")).unwrap();
         // The rename waits only briefly for the other mount's lookup.
