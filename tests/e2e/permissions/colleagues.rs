@@ -48,7 +48,12 @@ fn regression_files_that_sync_derives_from_a_restricted_one_stay_restricted() {
 fn regression_restrictions_survive_moved_directories_replaced_names_and_restores() {
     // Changes on the server and on the laptop, a command after the first run, and where the secret
     // then is.
-    const CASES: [(&str, &str, &str, &str); 15] = [
+    const CASES: [(&str, &str, &str, &str); 20] = [
+        (":", "mv s new; sed -i s/t/tt/ new", ":", "new"),
+        (":", "mv s new; sed -i s/t/tt/ new; sed -i s/tt/t/ new; touch 1 2 3 4", ":", "new"),
+        (":", "mv s e/f; sed -i s/t/tt/ e/f", ":", "e/f"),
+        (":", "mkdir -p n/m; mv s n/m; sed -i s/t/tt/ n/m/s", ":", "n/m/s"),
+        (":", "mv s new; sed -i s/t/tt/ new; echo public >s", ":", "new"),
         (":", "mv a a.old; mkdir a", ":", "a.old/f"),
         (":", "rm -r e; mv a e", ":", "e/f"),
         (":", "mv e e.old; mv a e", ":", "e/f"),
@@ -86,6 +91,26 @@ fn regression_restrictions_survive_moved_directories_replaced_names_and_restores
             let read = team.as_account("bob", dir, "grep -rls secret . || :");
             assert_eq!(read, "", "{there}; {here}; {after}");
         }
+    });
+}
+
+#[test]
+fn only_a_file_that_may_be_a_vanished_restricted_one_becomes_private() {
+    world::run(LIMIT, |w| {
+        let files = "umask 007; seq 100 | tee gone moved edited >/dev/null; echo 1 >saved";
+        let seed = format!("{PROJECT}; {files}; chown alice *; chgrp grants gone moved edited");
+        let team = Team::new(w, &seed);
+        let script = "mkdir p; cd p; dfs sync . --remote /p --once >/dev/null
+            run() { dfs sync . --once 2>&1 | grep -c 'uploaded as private' || :; }
+            rm gone; echo 1 >usual; sed -i s/1/22/ saved; run
+            mv moved renamed; (umask 007; echo 1 >same-mode); run
+            mv edited new; sed -i s/1/2/ new; run; stat -c %a new; chmod 660 new; run";
+        assert_eq!(team.on_laptop("alice", script), "0\n0\n1\n600\n0\n");
+        let files = ["usual", "saved", "same-mode", "renamed", "new"];
+        assert_eq!(
+            files.map(|file| team.permissions(&format!("p/{file}"))),
+            ["2001:3000 644", "2001:3000 660", "2001:3000 660", "2001:3001 660", "2001:3001 660"]
+        );
     });
 }
 

@@ -69,7 +69,7 @@ impl Engine {
     }
 
     /// Queues every path whose scanned state differs from the journal.
-    pub(super) fn handle_scan(&mut self, from: &[u8], below: Scan) {
+    pub(super) fn handle_scan(&mut self, from: &[u8], below: Scan) -> Result<(), StepError> {
         let now = self.now();
         let found: HashSet<&[u8]> = below.found.iter().map(|(path, _)| &path[..]).collect();
         let is_closed = |path: &[u8]| {
@@ -82,6 +82,9 @@ impl Engine {
         drop(journal);
         let mut news = below.found;
         news.retain(|(path, meta)| !self.sides.is_unchanged_locally(path, meta));
+        let permissions = &self.sides.permissions;
+        changed.iter().try_for_each(|path| permissions.note_change(path, None))?;
+        news.iter().try_for_each(|(path, meta)| permissions.note_change(path, Some(meta)))?;
         changed.extend(news.into_iter().map(|(path, _)| path));
         changed.iter().for_each(|path| self.enqueue(path, now));
         let is_rescanned = |dir: &Vec<u8>| from.is_empty() || dir == from || is_below(dir, from);
@@ -98,6 +101,7 @@ impl Engine {
         if from.is_empty() && self.full_scan.end(self.now()) {
             self.rescan();
         }
+        Ok(())
     }
 
     /// Handles a local event.
@@ -142,6 +146,7 @@ impl Engine {
         if meta.as_ref().is_some_and(|meta| is_own(meta) || is_ignored(meta)) {
             return Ok(());
         }
+        self.sides.permissions.note_change(&path, meta.as_ref())?;
         self.queue.postpone(&path, due, POSTPONE_MAX);
         self.note_initial(&path);
         // The kernel reports only the name by which a file was written.

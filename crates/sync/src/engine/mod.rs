@@ -235,6 +235,9 @@ impl Engine {
                 self.queue.add(&path, now, last);
             }
         }
+        if self.is_done() {
+            self.sides.permissions.note_idle();
+        }
         if now >= self.paused_until {
             self.dispatch(now);
         }
@@ -260,8 +263,7 @@ impl Engine {
             }
             Some(ended) = self.scans.join_next() => {
                 let (from, below) = joined(ended);
-                self.handle_scan(&from, below);
-                Ok(())
+                self.handle_scan(&from, below)
             }
             () = tokio::time::sleep(pause) => Ok(()),
         }

@@ -10,6 +10,7 @@ pub mod permissions;
 pub mod remote;
 pub mod rename;
 mod replacement;
+mod vanished;
 
 use crate::error::{Refusal, StepError};
 use crate::host::Host;

@@ -5,8 +5,9 @@
 
 use super::LocalEntry;
 use super::remote::Remote;
+use super::vanished::{Vanished, is_same_inode};
 use crate::error::StepError;
-use crate::local::fs::{Location, OWNER_ACCESS, Root, creation_time};
+use crate::local::fs::{Location, OWNER_ACCESS, Root, now};
 use crate::state::journal::{Journal, Record, Skipped};
 use crate::state::log::Log;
 use dfs_core::Code;
@@ -15,10 +16,12 @@ use dfs_core::new_inode::Original;
 use dfs_core::sync::{Direction, EntryContent, Inodes, RemoteState, SyncedAttrs};
 use dfs_core::time::Timestamp;
 use dfs_paths::client::Entry;
+use dfs_paths::failure::Failure;
 use dfs_paths::path::split;
 use dfs_paths::transfer::omission::Omission;
-use dfs_paths::{copy_access, local};
+use dfs_paths::{copy_access, local, text};
 use parking_lot::Mutex;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
@@ -29,6 +32,8 @@ pub struct Permissions {
     journal: Arc<Mutex<Journal>>,
     direction: Direction,
     log: Log,
+    /// Locked after the journal.
+    vanished: Mutex<Vanished>,
 }
 
 /// How to create an entry on the server.
@@ -54,7 +59,56 @@ impl Permissions {
         direction: Direction,
         log: Log,
     ) -> Permissions {
-        Permissions { root, remote, journal, direction, log }
+        Permissions { root, remote, journal, direction, log, vanished: Mutex::default() }
+    }
+
+    /// Notes a local entry, or its absence, that differs from the journal. Must precede the steps
+    /// of the paths that changed later.
+    pub fn note_change(&self, path: &[u8], meta: Option<&Metadata>) -> Result<(), StepError> {
+        let journal = self.journal.lock();
+        Ok(self.vanished.lock().note(&journal, path, meta)?)
+    }
+
+    /// Notes that a local deletion has reached the server.
+    pub fn note_deletion(&self, path: &[u8]) {
+        self.vanished.lock().note_deletion(path, now());
+    }
+
+    /// Notes that every known change has been examined.
+    pub fn note_idle(&self) {
+        *self.vanished.lock() = Vanished::default();
+    }
+
+    /// The path and the permissions of a restricted file that an unknown local file may come from.
+    pub fn suspected_original(
+        &self,
+        path: &[u8],
+        meta: &Metadata,
+    ) -> Result<Option<(Vec<u8>, Original)>, StepError> {
+        let journal = self.journal.lock();
+        Ok(self.vanished.lock().suspect((&self.root, &journal), path, meta)?)
+    }
+
+    /// Private permissions for such a file. It gets the original's group and ACL, so that `chmod`
+    /// suffices to admit the original's readers.
+    fn private_original(
+        &self,
+        path: &[u8],
+        meta: &Metadata,
+    ) -> Result<Option<Original>, StepError> {
+        let Some((former, original)) = self.suspected_original(path, meta)? else {
+            return Ok(None);
+        };
+        let private = Original { mode: original.mode & 0o700, ..original };
+        if self.journal.lock().original(path)?.as_ref() != Some(&private) {
+            let why = format!(
+                "uploaded as private, because it may be a version of the restricted file {}",
+                text::safe(&former)
+            );
+            let hint = "Check its group and ACL on the server, and share it with chmod.";
+            self.log.warn(&Failure::new(text::safe(path), why).hint(hint));
+        }
+        Ok(Some(private))
     }
 
     /// Reads the server's entry, and remembers its permissions.
@@ -214,9 +268,7 @@ impl Permissions {
         };
         let ino = meta.ino();
         let mut paths = self.journal.lock().paths_of(Inodes { here: Some(ino), there: None })?;
-        // An entry that was created after its record has only reused the inode number.
-        let created = creation_time(&meta);
-        let is_same = |ctime: Timestamp| ctime == Timestamp::default() || created <= Some(ctime);
+        let is_same = |ctime: Timestamp| is_same_inode(&meta, ino, ctime);
         paths.retain(|it| self.journal.lock().get(it).is_some_and(|it| is_same(it.stamp.ctime)));
         if paths.iter().any(|former| former == path) {
             return Ok(None);
@@ -233,6 +285,9 @@ impl Permissions {
         // A concurrent step may already have given the former name to another file.
         let known = self.journal.lock().departed(ino)?.filter(|it| is_same(it.ctime));
         let known = known.filter(|it| former.is_none_or(|former| *former == it.path));
+        if former.is_none() && known.is_none() && meta.is_file() {
+            return self.private_original(path, &meta);
+        }
         let original = known.map_or(recorded, |it| it.original);
         Ok(original.filter(|it| it.is_directory == meta.is_dir() && !it.is_public()))
     }

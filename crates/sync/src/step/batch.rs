@@ -74,6 +74,7 @@ impl Sides {
             let former = journal.paths_of(Inodes { here, there });
             journal.get(path).is_none() && former.is_ok_and(|paths| paths.is_empty())
         };
+        let has_original = || !matches!(self.journal.lock().original(path), Ok(None));
         match (here, there) {
             (Some(meta), Some(entry))
                 if meta.is_file()
@@ -87,7 +88,8 @@ impl Sides {
                     && meta.len() <= INLINE_MAX
                     && self.direction.may_change(false)
                     && is_new(Some(meta.ino()), None)
-                    && matches!(self.journal.lock().original(path), Ok(None)) =>
+                    && !has_original()
+                    && matches!(self.permissions.suspected_original(path, &meta), Ok(None)) =>
             {
                 self.permissions.report_local_omissions(path, &location);
                 plan.uploads.push((path.to_vec(), meta));

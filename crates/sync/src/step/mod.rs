@@ -391,6 +391,7 @@ impl Sides {
         }
         self.remote.client.remove(&self.remote.place(path), &there).await?;
         self.log.event(path, "deleted on the server");
+        self.permissions.note_deletion(path);
         self.journal.lock().set(path, None)?;
         Ok(Outcome::Again { last: false })
     }
