@@ -15,6 +15,10 @@ use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
+/// A file that keeps being replaced can be examined after the deletion of its former name. One that
+/// is created this many seconds later is unrelated, also if sync is never idle.
+const SUSPECT_FOR_S: i64 = 60;
+
 /// The restricted files that have left their recorded paths since sync was last idle.
 #[derive(Default)]
 pub struct Vanished {
@@ -33,8 +37,8 @@ struct Group {
 
 struct File {
     record: Record,
-    /// When it was deleted on the server.
-    deleted: Option<Timestamp>,
+    /// After its deletion on the server, the latest creation time of a file that may come from it.
+    until: Option<Timestamp>,
 }
 
 /// Whether the group or the ACL decides who may read a file.
@@ -74,14 +78,15 @@ impl Vanished {
             mode,
             files: BTreeMap::new(),
         }));
-        self.groups[at].files.insert(path.to_vec(), File { record: record.clone(), deleted: None });
+        self.groups[at].files.insert(path.to_vec(), File { record: record.clone(), until: None });
         Ok(())
     }
 
-    /// Notes a deletion on the server. Files that are created later have no part in it.
+    /// Notes a deletion on the server.
     pub fn note_deletion(&mut self, path: &[u8], now: Timestamp) {
         let files = self.groups.iter_mut().filter_map(|group| group.files.get_mut(path));
-        files.for_each(|file| file.deleted = Some(now));
+        let until = Timestamp { seconds: now.seconds + SUSPECT_FOR_S, ..now };
+        files.for_each(|file| file.until = Some(until));
     }
 
     /// Finds a file that the unknown local file `meta` may come from, and that excludes readers
@@ -107,12 +112,12 @@ impl Vanished {
             for (former, file) in files.iter().filter(|(_, file)| is_closer(file)) {
                 let at = |path: &[u8]| root.meta(path).ok().flatten();
                 let moved = self.moved.get(&file.record.stamp.ino).and_then(|to| at(to));
-                if file.deleted.is_none() && journal.get(former).is_none()
+                if file.until.is_none() && journal.get(former).is_none()
                     || at(former).is_some_and(|it| it.is_file() && it.mode() & 0o777 == mode)
                 {
                     present.push(former.clone());
                 } else if !moved.is_some_and(|it| is_recorded_inode(&it, &file.record))
-                    && file.deleted.is_none_or(|time| creation_time(meta) <= Some(time))
+                    && file.until.is_none_or(|time| creation_time(meta) <= Some(time))
                 {
                     found = Some(former.clone());
                     break;
