@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::handover::Table;
 use crate::interrupt;
 use crate::kernel::KernelCache;
-use crate::locks::HeldLocks;
+use crate::locks::{HeldLocks, rights};
 use crate::metadata::{Key, Metadata};
 use crate::metrics::Metrics;
 use crate::pending::Pending;
@@ -151,6 +151,7 @@ impl Client {
     /// Starts the control thread, which renews the lease and receives invalidations. Call once.
     pub fn run(self: &Arc<Self>) -> Result<()> {
         let me: Weak<Client> = Arc::downgrade(self);
+        rights::start(self);
         self.session.run(me)
     }
 

@@ -8,6 +8,7 @@ mod moved;
 
 use crate::client::{BoxFuture, Client};
 use crate::kernel::StaleEntry;
+use crate::locks::rights;
 use crate::metadata::{Key, ReleasedPromises, Stale};
 use crate::pending::creates::PendingCreate;
 use crate::session::Events;
@@ -97,7 +98,9 @@ impl Events for Client {
     }
 
     fn recall(&self, recall: v1::Recall) {
-        if let Some(hooks) = self.hooks() {
+        if recall.lock_right != 0 {
+            rights::recall(self, Ino(recall.ino), recall.lock_right);
+        } else if let Some(hooks) = self.hooks() {
             hooks.recall(recall);
         }
     }
@@ -122,6 +125,9 @@ impl Events for Client {
 
     fn lost(&self, lost: v1::Lost) {
         if let Some(v1::lost::What::Locks(_)) = lost.what {
+            if !rights::lose(self, Ino(lost.ino)) {
+                return;
+            }
             self.locks.forget(Ino(lost.ino));
         }
         if let Some(hooks) = self.hooks() {
@@ -130,6 +136,7 @@ impl Events for Client {
     }
 
     fn lapsed(&self, since: BootTime) {
+        rights::end_all(self);
         let stale = self.metadata.drop_all(since);
         self.kernel.bump_epoch();
         self.forget_in_kernel(stale, None);
@@ -152,6 +159,7 @@ impl Events for Client {
     }
 
     fn restarted(&self) -> v1::ReclaimReq {
+        rights::end_all(self);
         self.pending.creates.drop_reserved();
         let stale = self.metadata.drop_all(self.clock.now());
         self.kernel.bump_epoch();
@@ -180,6 +188,7 @@ impl Events for Client {
     }
 
     fn replaced(&self) {
+        rights::end_all(self);
         self.pending.creates.drop_reserved();
         self.metadata.forget_releases();
         let lost = self.locks.forget_all();

@@ -1,9 +1,10 @@
 //! The record locks this client holds, kept so that they can be reclaimed after a server restart.
 //!
-//! The server grants the locks; this module only tracks them, split and merged as in fcntl(2).
+//! The server grants the locks, or [`rights`] does. This module tracks them, split as in fcntl(2).
 
 mod detached;
 mod record;
+pub(crate) mod rights;
 
 use crate::handover::{self, Key, Loss, Table};
 use crate::types::RecordLock;
@@ -44,6 +45,7 @@ pub struct HeldLocks {
     pub(crate) resending: tokio::sync::Mutex<()>,
     /// Notified when an owner has unlocked a range.
     pub(crate) released: tokio::sync::Notify,
+    rights: rights::Rights,
     table: Table,
 }
 
@@ -109,7 +111,7 @@ impl HeldLocks {
             ranges.for_each(|it| it.has_refusal = it.exclusive);
         }
         let locks = Mutex::new(Locks { held, lost: load(LOST), ..Locks::default() });
-        HeldLocks { locks, table, ..HeldLocks::default() }
+        HeldLocks { locks, rights: rights::Rights::new(&table), table, ..HeldLocks::default() }
     }
 
     /// Reads the locks that earlier mounts have recorded in a directory, and starts recording there.

@@ -90,6 +90,7 @@ async fn run_session(session: &Session) {
     tokio::select! {
         () = keep_stream_open(session, &mut client) => {}
         () = run_clock_checks(session) => {}
+        () = Box::pin(session.outbox.writers.announce_reports(&session.outbox.ready)) => {}
         () = Box::pin(transport::keep(&session.server)) => {}
         _ = closing => {}
     }
@@ -241,6 +242,7 @@ impl<'a> Stream<'a> {
             sid: identity.sid,
             epoch: identity.epoch,
             features: self.session.features(),
+            last_lapse: self.session.last_lapse(),
             takeover: self.session.events().and_then(|events| events.takeover()),
             known: self.session.events().and_then(|it| self.session.known.report(it.open_inodes())),
         };
@@ -302,6 +304,7 @@ impl<'a> Stream<'a> {
         if (restarted || attached.reclaim)
             && let Some(events) = self.session.events()
         {
+            self.session.outbox.writers.resend_list();
             let mut request = events.restarted();
             if attached.reclaim {
                 request.caller = Some(v1::Caller {

@@ -9,8 +9,10 @@ use super::unlocks;
 use super::{RecordLock, Vfs};
 use crate::content::lost_locks;
 use crate::locks::range_of;
+use crate::locks::rights::{self, Request};
 use dfs_core::access::Credentials;
-use dfs_core::lock::Kind;
+use dfs_core::attr::Attr;
+use dfs_core::lock::{Kind, LocalDecision};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -59,6 +61,10 @@ impl Vfs {
 
     /// Another owner's lock that conflicts with `lock`, if any (F_GETLK).
     pub async fn getlk(&self, ino: Ino, lock: &RecordLock) -> Result<Option<RecordLock>> {
+        if let Some(held) = rights::test(&self.client, ino, lock) {
+            return Ok(held);
+        }
+        let _running = Request::after_return(&self.client, ino).await?;
         let request = v1::TestLockReq {
             ino: ino.0,
             owner: lock.owner,
@@ -101,6 +107,65 @@ impl Vfs {
         if ends_exclusive {
             self.release_fence(ino).await.and(stored)?;
         }
+        let losses = || self.content.services.files.lock_losses(ino);
+        let before = losses();
+        let attr = match self.lock_under_right(ino, lock, ends_exclusive, wait).await? {
+            Some(attr) => Some(attr),
+            None => {
+                let running = Request::after_return(&self.client, ino).await?;
+                unlocks::catch_up(&self.client, ino).await?;
+                self.lock_at_server(creds, ino, lock, wait, running).await?
+            }
+        };
+        if let Some(attr) = attr {
+            self.content.advance(&attr).await;
+        }
+        self.content.advance_all().await;
+        // The reply, and fetching the newest version, can take longer than the session lease.
+        match losses() == before {
+            true => Ok(()),
+            false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
+        }
+    }
+
+    /// Takes a lock without a request, and returns the file's current attributes. Returns `None` if
+    /// the server must decide.
+    async fn lock_under_right(
+        &self,
+        ino: Ino,
+        lock: &RecordLock,
+        ends_exclusive: bool,
+        wait: bool,
+    ) -> Result<Option<Attr>> {
+        if !rights::is_usable(&self.client, ino) {
+            return Ok(None);
+        }
+        if ends_exclusive {
+            self.complete_pending_changes().await?;
+        }
+        let attr = self.client.attr(ino).await?;
+        match rights::lock(&self.client, ino, (lock, self.is_single_client_lock(ino, lock)), wait) {
+            LocalDecision::Granted => self.record_locks(ino, lock.owner),
+            LocalDecision::WouldBlock => return Err(Code::WouldBlock.into()),
+            LocalDecision::AskServer => return Ok(None),
+        }
+        Ok(Some(attr))
+    }
+
+    /// The changes under a lock reach the server before it ends, with or without a right.
+    async fn complete_pending_changes(&self) -> Result<()> {
+        self.client.wait_for_save(Box::pin(self.client.send_pending_changes())).await
+    }
+
+    /// Takes a lock at the server, and returns the file's current attributes.
+    async fn lock_at_server(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        lock: &RecordLock,
+        wait: bool,
+        running: Request<'_>,
+    ) -> Result<Option<Attr>> {
         if lock.kind == Kind::Flock && self.client.locks.changes(ino, lock) {
             // The old lock is lost unless the new one is granted immediately (flock(2)).
             self.client.locks.remove(ino, lock);
@@ -117,12 +182,11 @@ impl Vfs {
             end: last_byte(lock),
             wait,
             one_client,
+            wants_right: running.wants_right(),
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        unlocks::catch_up(&self.client, ino).await?;
-        let (stamp, losses) =
-            (self.client.metadata.stamp(), self.content.services.files.lock_losses(ino));
+        let stamp = self.client.metadata.stamp();
         let reply = match self.client.call(creds, request).await {
             Ok(reply) => reply,
             Err(e) => {
@@ -134,18 +198,9 @@ impl Vfs {
         };
         self.client.locks.add(ino, lock, one_client);
         self.record_locks(ino, lock.owner);
-        if let Some(attr) = reply.attr {
-            let attr = convert::attr_from(attr)?;
-            let mark = reply.mark.unwrap_or_default();
-            let attr = self.client.metadata.store_attr(stamp, &mark, attr);
-            self.content.advance(&attr).await;
-        }
-        self.content.advance_all().await;
-        // The reply, and fetching the newest version, can take longer than the session lease.
-        match self.content.services.files.lock_losses(ino) == losses {
-            true => Ok(()),
-            false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
-        }
+        running.finish(reply.right);
+        let (attr, mark) = (reply.attr.map(convert::attr_from), reply.mark.unwrap_or_default());
+        Ok(attr.transpose()?.map(|attr| self.client.metadata.store_attr(stamp, &mark, attr)))
     }
 
     /// Has the kernel write back the mapped stores under an exclusive lock that ends.
@@ -190,6 +245,14 @@ impl Vfs {
         }
         lost_locks::refuse_stores(&self.content.services, ino, lock).await;
         let saved = self.release_fence(ino).await;
+        if rights::is_usable(&self.client, ino)
+            && self.complete_pending_changes().await.is_ok()
+            && rights::unlock(&self.client, ino, lock)
+        {
+            self.record_locks(ino, lock.owner);
+            return saved;
+        }
+        let running = Request::begin(&self.client, ino);
         self.client.locks.remove(ino, lock);
         self.record_locks(ino, lock.owner);
         let request = v1::UnlockReq {
@@ -200,7 +263,7 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        unlocks::send(&self.client, creds, request).await.and(saved)
+        unlocks::send(&self.client, creds, &running, request).await.and(saved)
     }
 
     async fn release_fence(&self, ino: Ino) -> Result<()> {

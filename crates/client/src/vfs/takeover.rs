@@ -10,6 +10,7 @@ use crate::config::{Config, RetryPolicy};
 use crate::content::takeover::Inherited;
 use crate::handover::{HandleEntry, Key, Kind, Loss, Table};
 use crate::kernel::KernelCache;
+use crate::locks::rights;
 use crate::pending::journal::Journal;
 use crate::pending::replay::{self, Successor};
 use crate::session::{Events, Session, SessionEntry};
@@ -29,6 +30,8 @@ use tokio::time::timeout;
 const NUMBER_BITS: u32 = 40;
 /// The interval between checks for an unreachable server.
 const OUTAGE_INTERVAL: Duration = Duration::from_millis(250);
+/// The time that resent creates get to reopen their files, before those are reported as closed.
+const RESENT_CREATES: Duration = Duration::from_secs(2);
 
 /// A client that continues from a handover table, and cannot serve requests yet.
 pub struct Takeover {
@@ -76,6 +79,7 @@ impl Takeover {
                 vfs.restore_strict(fh, Ino(entry.ino), entry.creds(), flags);
             }
         }
+        client.session.outbox.writers.inherit();
         let (directories, mut kept) = (vfs.restore_directories(first_number), files.kept());
         kept.open.extend(directories.iter().map(|dir| dir.0));
         let names_until = client.clock.now() + Duration::from_millis(session.term_ms);
@@ -103,7 +107,9 @@ impl Takeover {
     /// Errors: those of the cache; `TooOld`; `Invalid` for another file system.
     pub async fn complete(self, ready: impl FnOnce()) -> Result<()> {
         let (client, cache) = (&self.vfs.client, self.files.cache());
-        if !client.session.reestablish(&self.session, self.first_number).await? {
+        rights::start(client);
+        let is_same_session = client.session.reestablish(&self.session, self.first_number).await?;
+        if !is_same_session {
             tracing::warn!("the session has ended, and its locks are lost");
             client.replaced();
             client.kernel.bump_epoch();
@@ -138,6 +144,13 @@ impl Takeover {
         Box::pin(self.files.resume()).await;
         ready();
         client.succession.complete();
+        if is_same_session {
+            let writers = Arc::clone(&client.session.outbox.writers);
+            dfs_threads::spawn_on(&client.runtime, async move {
+                tokio::time::sleep(RESENT_CREATES).await;
+                writers.close_leftovers(self.first_number);
+            });
+        }
         Ok(())
     }
 }
@@ -239,6 +252,7 @@ impl Resent<'_> {
         if let Some((dir, name)) = place {
             vfs.client.metadata.inherit_place(dir, &Name::new(name)?, ino);
         }
+        let _open = vfs.client.session.outbox.writers.created(ino);
         let opened = match vfs.client.config.strict {
             true => vfs.open_strict(creds, ino, OpenFlags { truncate: false, ..flags }).await,
             false => vfs.content.opener.reopen_created(creds, ino, flags).await,

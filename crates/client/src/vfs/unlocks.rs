@@ -5,6 +5,7 @@
 
 use crate::client::Client;
 use crate::interrupt;
+use crate::locks::rights::Request;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1::UnlockReq;
@@ -18,10 +19,16 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) async fn send(
     client: &Arc<Client>,
     creds: &Credentials,
+    running: &Request<'_>,
     request: UnlockReq,
 ) -> Result<()> {
-    let sent = client.change(creds, Vec::new(), request.clone(), |_, _| Ok(())).await.map(drop);
-    if sent.as_ref().is_err_and(is_cut_off) {
+    let ready = running.ready().await;
+    let is_unsent = ready.is_err();
+    let sent = match ready {
+        Ok(()) => client.change(creds, Vec::new(), request.clone(), |_, _| Ok(())).await.map(drop),
+        failure => failure,
+    };
+    if is_unsent || sent.as_ref().is_err_and(is_cut_off) {
         let ino = Ino(request.ino);
         client.locks.unsent.lock().push(request);
         dfs_threads::spawn_on(&client.runtime, keep_resending(Arc::downgrade(client), ino));
@@ -55,6 +62,8 @@ async fn resend(client: Arc<Client>, ino: Ino) -> Result<()> {
     // Only the holder of the turn removes requests, so their indexes stay valid.
     let _turn = client.locks.resending.lock().await;
     while let Some((index, request)) = oldest(&client, ino) {
+        let running = Request::begin(&client, ino);
+        running.ready().await?;
         match client.change(&Credentials::root(), Vec::new(), request, |_, _| Ok(())).await {
             Err(error) if is_cut_off(&error) => return Err(error),
             _ => drop(client.locks.unsent.lock().remove(index)),

@@ -12,15 +12,22 @@
 //! cannot determine counts as both. Deadlocks are reported only for process locks, because another
 //! thread may release an open-file lock (fcntl(2)). A `flock` lock whose mode cannot be changed
 //! immediately is lost, as flock(2) specifies.
+//!
+//! The only session that uses an inode's locks can get a [`Right`] to grant them itself.
 
+mod cache;
 mod graph;
 mod ranges;
+mod recent;
+mod rights;
 mod table;
 mod weight;
 
 #[cfg(test)]
 mod tests;
 
+pub use cache::{LocalDecision, RIGHT_IDLE, Recalled, RightCache, first_conflict};
+pub use rights::{LOCKS_PER_RIGHT, Right};
 pub use table::LockTable;
 
 use crate::range::Range;

@@ -1,13 +1,14 @@
 //! The lock table: requests, per-inode wait queues, and revocation from lapsed sessions.
 
 use super::ranges::HeldLocks;
+use super::rights::{LOCKS_PER_RIGHT, Rights};
 use super::weight::Weights;
 use super::{Config, Denial, Effect, Event, Kind, Owner, RecordLock, Waiting};
 use crate::range::Range;
 use crate::{BootTime, Ino, RequestId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Locks and waiting requests of one inode. Exists only while it has any.
+/// Locks and waiting requests of one inode. Exists only while it has any, or a right.
 #[derive(Debug, Default)]
 struct Inode {
     held: HeldLocks,
@@ -34,6 +35,8 @@ enum Blocker {
     Nothing,
     /// Only locks of lapsed sessions, which can be revoked.
     Lapsed,
+    /// The right of a live session, which is being recalled.
+    Right,
     Others,
 }
 
@@ -48,6 +51,7 @@ pub struct LockTable {
     waiting: BTreeMap<Owner, BTreeSet<RequestId>>,
     weights: Weights,
     lapsed: BTreeSet<SessionId>,
+    pub(super) rights: Rights,
 }
 
 impl LockTable {
@@ -64,6 +68,7 @@ impl LockTable {
                 self.lock(ino, Waiting { req, lock, wait, since: now }, &mut out);
             }
             Event::Unlock { req, ino, owner, kind, range } => {
+                self.rights.record_use(now, ino, owner.session);
                 self.unlock(req, ino, (owner, kind), range, &mut out);
             }
             Event::Cancel { req } => {
@@ -95,6 +100,10 @@ impl LockTable {
             return out.push(deny(Denial::NoLocks));
         }
         let obstacle = self.blocker(ino, &want.lock);
+        self.rights.record_use(want.since, ino, want.lock.owner.session);
+        if obstacle == Blocker::Right || obstacle == Blocker::Others && want.wait {
+            self.contend_for_right(want.since, ino);
+        }
         if obstacle == Blocker::Others && want.lock.kind == Kind::Flock {
             self.clear(ino, (want.lock.owner, Kind::Flock), Range::ALL);
         }
@@ -103,7 +112,7 @@ impl LockTable {
                 self.grant(ino, want, out);
                 return self.grant_waiters(ino, out);
             }
-            Blocker::Lapsed => {}
+            Blocker::Lapsed | Blocker::Right => {}
             Blocker::Others if !want.wait => {
                 out.push(deny(Denial::WouldBlock));
                 return self.grant_waiters(ino, out);
@@ -178,7 +187,47 @@ impl LockTable {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         inode.held.clear_session(session);
         inode.revoking.remove(&session);
+        self.rights.remove(ino, session);
         self.update_usage(ino, session);
+    }
+
+    /// Whether only this live session holds locks on an inode, and has room for a right's locks.
+    pub(super) fn is_sole_user(&self, ino: Ino, session: SessionId) -> bool {
+        let is_alone = |inode: &Inode| {
+            inode.queue.is_empty()
+                && inode.revoking.is_empty()
+                && inode.held.iter().all(|lock| lock.owner.session == session)
+        };
+        self.inodes.get(&ino).is_some_and(is_alone)
+            && !self.lapsed.contains(&session)
+            && LOCKS_PER_RIGHT < self.config.per_inode
+            && self.weights.total(session) < self.config.per_session / 2
+    }
+
+    /// Adopts the locks of a returned right, and decides on the requests that have waited for it.
+    pub(super) fn resume_after_right(
+        &mut self,
+        ino: Ino,
+        session: SessionId,
+        locks: Option<&[RecordLock]>,
+        out: &mut Vec<Effect>,
+    ) {
+        let inode = self.inodes.get_mut(&ino).expect("inode of a right");
+        if let Some(locks) = locks {
+            inode.held.clear_session(session);
+            for lock in locks {
+                inode.held.set(*lock);
+            }
+        }
+        let queue = inode.queue.clone();
+        self.update_usage(ino, session);
+        // A cycle through these requests was not visible when they arrived.
+        for want in queue.iter().rev().filter(|want| want.wait) {
+            if self.deadlocks(ino, &want.lock) {
+                self.deny(ino, want.req, Denial::Deadlock, out);
+            }
+        }
+        self.grant_waiters(ino, out);
     }
 
     fn clear(&mut self, ino: Ino, owner_kind: (Owner, Kind), range: Range) {
@@ -198,6 +247,10 @@ impl LockTable {
     /// What blocks `lock`.
     fn blocker(&self, ino: Ino, lock: &RecordLock) -> Blocker {
         let Some(inode) = self.inodes.get(&ino) else { return Blocker::Nothing };
+        if let Some(right) = self.rights.of_other(ino, lock.owner.session) {
+            let is_revocable = self.is_revocable(ino, &right.as_lock());
+            return if is_revocable { Blocker::Lapsed } else { Blocker::Right };
+        }
         // A session whose locks are being revoked must not get new ones, which would be lost too.
         let mut takeable = inode.revoking.contains(&lock.owner.session);
         for held in inode.held.conflicting(lock) {
@@ -229,11 +282,11 @@ impl LockTable {
                 Blocker::Others if !want.wait => {
                     self.deny(ino, want.req, Denial::WouldBlock, out);
                 }
-                Blocker::Others => place += 1,
+                Blocker::Others | Blocker::Right => place += 1,
             }
         }
         let idle = |i: &Inode| i.held.len() == 0 && i.queue.is_empty() && i.revoking.is_empty();
-        if self.inodes.get(&ino).is_some_and(idle) {
+        if self.inodes.get(&ino).is_some_and(idle) && self.rights.get(ino).is_none() {
             self.inodes.remove(&ino);
         }
     }
@@ -247,8 +300,9 @@ impl LockTable {
     /// I3: starts a revocation. The loss must be durable before another session gets the lock.
     fn start_revocation(&mut self, ino: Ino, lock: &RecordLock, out: &mut Vec<Effect>) {
         let inode = self.inodes.get_mut(&ino).expect("inode of a waiting request");
+        let right = self.rights.of_other(ino, lock.owner.session).map(|right| right.session);
         let sessions: BTreeSet<SessionId> =
-            inode.held.conflicting(lock).map(|held| held.owner.session).collect();
+            inode.held.conflicting(lock).map(|held| held.owner.session).chain(right).collect();
         let new: Vec<SessionId> =
             sessions.into_iter().filter(|s| inode.revoking.insert(*s)).collect();
         for session in new {
@@ -284,9 +338,10 @@ impl LockTable {
     }
 
     /// Recomputes a session's quota usage on an inode.
-    fn update_usage(&mut self, ino: Ino, session: SessionId) {
+    pub(super) fn update_usage(&mut self, ino: Ino, session: SessionId) {
         let weight = self.inodes.get(&ino).map_or(0, |inode| inode.weight(Some(session)));
-        self.weights.set(session, ino, weight);
+        let has_right = self.rights.get(ino).is_some_and(|right| right.session == session);
+        self.weights.set(session, ino, weight + usize::from(has_right));
     }
 
     fn is_within_quota(&self, ino: Ino, session: SessionId) -> bool {
@@ -305,19 +360,21 @@ impl LockTable {
     }
 
     /// Whether a lock can be revoked as soon as its loss is journaled.
-    fn is_revocable(&self, ino: Ino, held: &RecordLock) -> bool {
+    pub(super) fn is_revocable(&self, ino: Ino, held: &RecordLock) -> bool {
         let session = held.owner.session;
         self.lapsed.contains(&session)
             || self.inodes.get(&ino).is_some_and(|inode| inode.revoking.contains(&session))
     }
 
-    /// The locks of [`LockTable::conflicting`] that cannot be revoked.
+    /// The locks of [`LockTable::conflicting`] that cannot be revoked. Those under the right of
+    /// another session are unknown.
     pub(super) fn irrevocable_conflicts<'a>(
         &'a self,
         ino: Ino,
         lock: &'a RecordLock,
     ) -> impl Iterator<Item = &'a RecordLock> + 'a {
-        self.conflicting(ino, lock).filter(move |held| !self.is_revocable(ino, held))
+        let is_known = self.rights.of_other(ino, lock.owner.session).is_none();
+        self.conflicting(ino, lock).filter(move |held| is_known && !self.is_revocable(ino, held))
     }
 
     /// What an owner waits for.
@@ -334,9 +391,12 @@ impl LockTable {
     }
 
     /// F_GETLK: the first lock that conflicts with `lock`. Locks of lapsed sessions are ignored,
-    /// because they would be revoked.
+    /// because they would be revoked. The right of another session counts as a lock on every byte.
     pub fn test(&self, ino: Ino, lock: &RecordLock) -> Option<RecordLock> {
-        self.irrevocable_conflicts(ino, lock).next().copied()
+        match self.rights.of_other(ino, lock.owner.session) {
+            Some(right) => Some(right.as_lock()).filter(|held| !self.is_revocable(ino, held)),
+            None => self.irrevocable_conflicts(ino, lock).next().copied(),
+        }
     }
 
     /// All locks held, by inode and first byte.
@@ -345,13 +405,15 @@ impl LockTable {
     }
 
     /// The locks of inode `first` and above. For each inode, held locks come first, followed by
-    /// waiting requests with their start time.
+    /// waiting requests with their start time. A right appears as one lock on every byte.
     pub fn locks_from(
         &self,
         first: Ino,
     ) -> impl Iterator<Item = (Ino, RecordLock, Option<BootTime>)> + '_ {
         self.inodes.range(first..).flat_map(|(ino, inode)| {
-            let held = inode.held.iter().map(|lock| (*ino, *lock, None));
+            let right = self.rights.get(*ino).map(|right| right.as_lock());
+            let held = inode.held.iter().copied().filter(move |_| right.is_none()).chain(right);
+            let held = held.map(|lock| (*ino, lock, None));
             held.chain(inode.queue.iter().map(|w| (*ino, w.lock, Some(w.since))))
         })
     }

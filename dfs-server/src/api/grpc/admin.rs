@@ -37,7 +37,7 @@ impl Admin for Services {
         let types = LockTypes { persistent, leases };
         let page = match ino {
             0 => self.server.lock_list.list_locks(types, page_from(cursor)).await,
-            ino => self.server.lock_list.blockers(Ino(ino)).map(|mut entries| {
+            ino => self.server.lock_list.locks_of(Ino(ino)).await.map(|mut entries| {
                 entries.retain(|lock| types.includes(lock));
                 Page { entries, next: None }
             }),

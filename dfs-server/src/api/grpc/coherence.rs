@@ -255,7 +255,9 @@ impl Services {
         let request = record::RecordLockRequest { ino, lock, wait: req.wait };
         self.server.record_locks.lock_range(&caller, request).await?;
         let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
-        Ok(LockRep { fail: None, attr: Some(attr_to(&attr)), mark: Some(mark(promised)) })
+        let right = req.wants_right.then(|| self.server.record_locks.grant_right(&caller, ino));
+        let right = right.flatten().unwrap_or(0);
+        Ok(LockRep { fail: None, attr: Some(attr_to(&attr)), mark: Some(mark(promised)), right })
     }
 }
 
@@ -387,6 +389,10 @@ impl Coherence for Services {
     async fn unlock(&self, req: Request<UnlockReq>) -> Answer<UnlockRep> {
         self.serve("unlock", req, |req| async move {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
+            if let Some(right) = &req.right {
+                self.server.record_locks.return_right(&caller, ino, right)?;
+                return Ok(UnlockRep::default());
+            }
             let span = (req.start, req.end);
             let lock = record_lock(caller.sid, req.owner, req.kind(), false, span)?;
             let owner = (lock.owner, lock.kind);
@@ -402,8 +408,7 @@ impl Coherence for Services {
             let span = (req.start, req.end);
             let lock = record_lock(caller.sid, req.owner, req.kind(), req.exclusive, span)?;
             let lock = RecordLock { one_client: req.one_client, ..lock };
-            let test = || self.server.record_locks.test_lock(&caller, ino, &lock);
-            let held = self.server.access.recheck_denial(&caller, ino, test).await?;
+            let held = self.server.record_locks.find_conflict(&caller, ino, &lock).await?;
             Ok(TestLockRep { fail: None, held: held.as_ref().map(held_to) })
         })
         .await

@@ -210,8 +210,13 @@ impl Client {
     pub async fn try_attach_knowing(&mut self, known: Option<KnownInodes>) -> (Control, Attached) {
         let (tx, rx) = mpsc::channel(16);
         let features = self.rep.features.clone();
-        let attach =
-            Attach { sid: self.rep.sid, epoch: self.rep.epoch, features, known, takeover: None };
+        let attach = Attach {
+            sid: self.rep.sid,
+            epoch: self.rep.epoch,
+            features,
+            known,
+            ..Attach::default()
+        };
         tx.send(FromClient { kind: Some(from_client::Kind::Attach(attach)) }).await.unwrap();
         let stream = self.session.control(ReceiverStream::new(rx)).await.unwrap().into_inner();
         let mut control = Control { tx, stream };

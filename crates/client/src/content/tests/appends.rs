@@ -15,7 +15,7 @@ impl Rig {
         rig.fake.lock().put(7, b"one\n");
         let fh = rig.open(7, "a").await;
         let fence = rig.fake.lock().files[&7].held.unwrap();
-        let recall = v1::Recall { ino: 7, grant: fence, fence, hold_ms: 0, part: None };
+        let recall = v1::Recall { ino: 7, grant: fence, fence, hold_ms: 0, ..Default::default() };
         ContentHooks::recall(&*rig.content, recall);
         let file = rig.content.services.files.find(Ino(7)).unwrap();
         rig.until("the lease is released", |_| file.lock().machine.committable().is_none()).await;
@@ -71,7 +71,8 @@ fn regression_appender_uses_a_lease_whose_term_ended_before_it_arrived() {
                     .is_some_and(|file| file.lock().machine.is_waiting())
             };
             rig.until("the lease is requested", is_waiting).await;
-            let recall = v1::Recall { ino: 7, grant: fence, fence, hold_ms: 0, part: None };
+            let recall =
+                v1::Recall { ino: 7, grant: fence, fence, hold_ms: 0, ..Default::default() };
             ContentHooks::recall(&*rig.content, recall);
         };
         let (fh, ()) = tokio::join!(rig.open(7, "a"), recall);

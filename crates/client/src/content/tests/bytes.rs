@@ -88,7 +88,8 @@ async fn dispatch(rig: &Rig, fh: u64, model: &mut Vec<u8>, step: Step) {
 async fn release_bytes(rig: &Rig) {
     let held = rig.fake.lock().files[&7].held;
     if let Some(fence) = held {
-        let recall = dfs_proto::v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, part: None };
+        let recall =
+            dfs_proto::v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, ..Default::default() };
         crate::client::ContentHooks::recall(&*rig.content, recall);
         rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
         let file = rig.content.services.files.find(Ino(7)).unwrap();

@@ -71,7 +71,7 @@ fn recall_of_an_idle_lease_does_not_wait_for_a_batch() {
     run(async {
         let (rig, _clock) = Rig::with_idle_leases(true).await;
         let (ino, fence) = (FILES.start, rig.fake.lock().files[&FILES.start].held.unwrap());
-        let recall = v1::Recall { ino, grant: fence, fence, hold_ms: 5000, part: None };
+        let recall = v1::Recall { ino, grant: fence, fence, hold_ms: 5000, ..Default::default() };
         ContentHooks::recall(&*rig.content, recall);
         rig.until_held(FILES.count() - 1).await;
     });

@@ -21,7 +21,7 @@ impl Rig {
     }
 
     fn recall(&self, fence: u64) {
-        let recall = v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, part: None };
+        let recall = v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, ..Default::default() };
         ContentHooks::recall(&*self.content, recall);
     }
 
@@ -74,7 +74,8 @@ fn recall_commits_and_releases_a_dirty_lease() {
         rig.content.flush(fh).await.unwrap();
         assert_eq!(rig.fake.lock().bytes(7), b"Some other client's");
         // An unknown grant is released, but the held one is not.
-        let stray = v1::Recall { grant: 999, fence: 999, ino: 8, hold_ms: 5000, part: None };
+        let stray =
+            v1::Recall { grant: 999, fence: 999, ino: 8, hold_ms: 5000, ..Default::default() };
         ContentHooks::recall(&*rig.content, stray);
         rig.until("it is released", |rig| rig.client.rpc.counts().contains_key("release")).await;
         assert!(rig.fake.lock().files[&7].held.is_some());

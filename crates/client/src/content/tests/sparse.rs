@@ -35,7 +35,7 @@ fn regression_changes_beyond_the_message_limit_are_committed_in_parts() {
         let fence = rig.fake.lock().files[&7].held.unwrap();
         ContentHooks::recall(
             &*rig.content,
-            v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, part: None },
+            v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, ..Default::default() },
         );
         rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
         let store = rig.fake.lock();

@@ -3,4 +3,5 @@
 
 mod oracle;
 mod random;
+mod rights;
 mod script;

@@ -1,6 +1,7 @@
 //! Acquiring, releasing and rescuing leases and tokens (PROTOCOL 4.1, 4.4, 2.3).
 
 use super::request::LeaseRequest;
+use super::rights;
 use super::slots::LockSlots;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::mutation::Guard;
@@ -262,6 +263,7 @@ impl Leases {
         self.state.lock().admit(self.state.clock.now(), caller)?;
         let old = Guard { ino, grant: GrantId(old_fence.0), fence: old_fence };
         let first = self.state.inspect().rescued.get(&old_fence).copied().unwrap_or(old_fence);
+        Box::pin(rights::recall(&self.state, ino..=ino, rights::BRIEF_WAIT)).await;
         let allowed = Box::pin(late_journals::check(&self.state, &self.access, caller, old)).await;
         let allowed = allowed.and(self.state.lock().may_rescue(caller.sid, ino));
         // The old lease still exists if these checks have fenced its commit.

@@ -6,6 +6,7 @@
 
 use super::leases::grant_to;
 use super::record::held_to;
+use super::rights;
 use crate::nameserver::namespace::lock_check::LockCheck;
 use crate::nameserver::op;
 use crate::nameserver::replies::wire_size;
@@ -60,11 +61,18 @@ impl LockList {
             let interrupted = |_| FsError::new(Code::Io, "listing the locks was interrupted");
             parts.push(read.await.map_err(interrupted)??);
         }
+        let _suspension = rights::suspend(&self.state, Ino(page.start.0)..=Ino(u64::MAX)).await;
         parts.push(self.lock_page(page));
         if types.leases {
             parts.push(self.lease_page(page));
         }
         Ok(merge(parts, page))
+    }
+
+    /// Like [`blockers`](Self::blockers), after the recall of the inode's lock right.
+    pub async fn locks_of(&self, ino: Ino) -> Result<Vec<LockInfo>> {
+        let _suspension = rights::suspend(&self.state, ino..=ino).await;
+        self.blockers(ino)
     }
 
     /// The locks of all types that are held on an inode, and the record locks that wait for it.

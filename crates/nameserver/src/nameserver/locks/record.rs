@@ -1,12 +1,13 @@
 //! Record locks across clients (PROTOCOL 4.6): fcntl ranges, and flock.
 
+use super::rights;
 use crate::nameserver::namespace::access::Access;
 use crate::nameserver::state::State;
 use crate::nameserver::state::machines::Machines;
 use crate::nameserver::{Caller, resolve};
-use dfs_core::lock::{self, Kind, Owner, RecordLock};
+use dfs_core::lock::{self, Kind, LOCKS_PER_RIGHT, Owner, RecordLock};
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Ino, Result, SessionId};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,10 @@ use tokio::time::timeout;
 
 /// Maximum delay between the last close(2) of a file and the release of its locks here.
 const CLOSING: Duration = Duration::from_millis(250);
+
+/// The longest wait for a right by a call that does not block. Its holder normally returns it or
+/// lapses much sooner.
+const RECALL_WAIT: Duration = Duration::from_secs(45);
 
 /// The parameters of a record lock request.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +82,46 @@ impl RecordLocks {
             machines.request_lock(now, |req| lock::Event::Lock { req, ino, lock, wait })
         };
         let cancel = |m: &mut Machines, now, req| m.lock(now, lock::Event::Cancel { req });
-        self.state.wait_in_queue(waiting, cancel).await
+        let answer = self.state.wait_in_queue(waiting, cancel);
+        if wait {
+            return answer.await;
+        }
+        let unreturned = |_| Err(FsError::new(Code::WouldBlock, "a lock right was not returned"));
+        timeout(RECALL_WAIT, answer).await.unwrap_or_else(unreturned)
+    }
+
+    /// Grants a right to a caller that has just taken a lock, if nobody else uses the inode's locks.
+    /// Returns its ID.
+    pub fn grant_right(&self, caller: &Caller, ino: Ino) -> Option<u64> {
+        let (now, mut machines) = (self.state.clock.now(), self.state.lock());
+        if machines.right_suspensions > 0 || machines.admit(now, caller).is_err() {
+            return None;
+        }
+        let (id, mut is_granted) = (machines.allocate_seq(1).0, false);
+        machines.change_locks(now, |locks, now| {
+            is_granted = locks.grant_right(now, ino, caller.sid, id);
+            Vec::new()
+        });
+        is_granted.then_some(id)
+    }
+
+    /// Ends a right of the caller, and adopts the locks that it reports.
+    pub fn return_right(
+        &self,
+        caller: &Caller,
+        ino: Ino,
+        right: &v1::ReturnedLockRight,
+    ) -> Result<()> {
+        let count = right.locks.len();
+        require!(count <= LOCKS_PER_RIGHT, Invalid, "{count} locks are too many for one right");
+        let locks = right.locks.iter().map(|claim| claimed_lock(caller.sid, claim));
+        let locks = locks.collect::<Result<Vec<_>>>()?;
+        let (now, mut machines) = (self.state.clock.now(), self.state.lock());
+        machines.admit(now, caller)?;
+        let locks = (!right.unused).then_some(&locks[..]);
+        machines
+            .change_locks(now, |table, _| table.return_right(ino, (caller.sid, right.id), locks));
+        Ok(())
     }
 
     /// Releases the owner's locks of this kind in a range.
@@ -97,6 +141,25 @@ impl RecordLocks {
         answer.await.map_err(|_| FsError::new(Code::SessionExpired, "the session ended"))?
     }
 
+    /// Like [`test_lock`](Self::test_lock), after the recall of another session's right.
+    pub async fn find_conflict(
+        &self,
+        caller: &Caller,
+        ino: Ino,
+        lock: &RecordLock,
+    ) -> Result<Option<RecordLock>> {
+        let test = || self.test_lock(caller, ino, lock);
+        let held = self.access.recheck_denial(caller, ino, test).await?;
+        // A right appears as a lock of owner 0.
+        let is_right =
+            |held: &RecordLock| held.owner.session != caller.sid && held.owner.owner == 0;
+        if !held.as_ref().is_some_and(is_right) {
+            return Ok(held);
+        }
+        Box::pin(rights::contend(&self.state, ino, RECALL_WAIT)).await;
+        test()
+    }
+
     /// Returns a lock that conflicts with this one, if any.
     pub fn test_lock(
         &self,
@@ -110,6 +173,13 @@ impl RecordLocks {
         }
         Ok(self.state.lock().locks.test(ino, lock))
     }
+}
+
+/// Converts a lock that a session claims to hold. Fails with `Invalid` for an empty range.
+pub(crate) fn claimed_lock(session: SessionId, claim: &v1::ReclaimLock) -> Result<RecordLock> {
+    let v1::ReclaimLock { owner, pid, exclusive, one_client, start, end, .. } = *claim;
+    let (owner, kind) = (Owner { session, owner }, convert::lock_kind_from(claim.kind()));
+    Ok(RecordLock { owner, kind, pid, exclusive, one_client, range: lock::range_of(start, end)? })
 }
 
 /// Converts a held lock to its wire form.

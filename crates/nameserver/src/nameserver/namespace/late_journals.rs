@@ -4,6 +4,7 @@
 //! conflict. The next reader would use it to roll the newer commits back.
 
 use super::access::Access;
+use crate::nameserver::locks::rights;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::state::State;
 use crate::nameserver::state::absences::is_newer;
@@ -33,6 +34,7 @@ pub(crate) async fn check(
 ) -> Result<()> {
     access.prepare_name_index().await;
     let Some(database) = database_of(state, caller, ino)? else { return Ok(()) };
+    let _suspension = rights::suspend(state, database.ino..=database.ino).await;
     let journal = resolve::attr(&*state.store, ino)?;
     let (machines, sid) = (state.inspect(), caller.sid);
     let (author, now) = machines.author_now(sid);
@@ -43,7 +45,9 @@ pub(crate) async fn check(
     // A transaction closes its emptied journal under a shared lock. A refusal would undo it.
     let has_written = machines.authors.is_last(database.ino, author, first);
     let mut own = machines.locks_on(database.ino).filter(|lock| lock.owner.session == sid);
-    if has_lost_nothing || own.any(|lock| lock.exclusive || has_written) {
+    // An unreturned right proves no lock.
+    let is_known = machines.locks.right(database.ino).is_none();
+    if has_lost_nothing || is_known && own.any(|lock| lock.exclusive || has_written) {
         return Ok(());
     }
     let is_changed = machines.authors.has_other(database.ino, author, first, now);

@@ -125,11 +125,18 @@ impl Sessions {
         let now = self.state.clock.now();
         let (sid, epoch) = (SessionId(attach.sid), Seq(attach.epoch));
         let mut machines = self.state.lock();
-        let (lost, reclaim) = match machines.session(now, Event::Attach { sid, epoch }) {
+        let (mut lost, reclaim) = match machines.session(now, Event::Attach { sid, epoch }) {
             Some(Effect::Attached { lost, reclaim, .. }) => (lost, reclaim),
             Some(Effect::Refused(error)) => return Err(error),
             _ => fail!(Io, "the session table returned no result"),
         };
+        // A repeated report would end the locks that programs have taken since.
+        let is_known = |ino| machines.lapses.is_lock_loss_known(sid, ino, Seq(attach.last_lapse));
+        lost.retain(|item| !matches!(item, LostItem::Locks { ino } if is_known(*ino)));
+        if reclaim {
+            // A writer can report a close before the watchers have found the new server.
+            machines.feed.start_recording();
+        }
         if let Some(kept) = &attach.takeover {
             drop_leftovers(&mut machines, now, sid, kept);
         }
@@ -168,20 +175,7 @@ impl Sessions {
         };
         machines.outboxes.send(sid, from_server::Kind::Attached(attached));
         machines.hub(now, callback::Event::Attach { session: sid });
-        let recalls: Vec<_> = machines
-            .grants
-            .grants()
-            .filter(|g| g.grant.session == sid && matches!(g.state, grant::State::Recalling { .. }))
-            .map(|g| g.grant)
-            .collect();
-        for g in recalls {
-            if !g.token {
-                machines.outboxes.recall(sid, g.ino, g.id, g.fence, g.min_until.since(now));
-            }
-            for part in machines.grants.recalled_parts(g.ino, g.id) {
-                machines.outboxes.recall_part(&g, part);
-            }
-        }
+        repeat_recalls(&mut machines, now, sid);
         Ok((stream, queue))
     }
 
@@ -223,6 +217,12 @@ impl Sessions {
             from_client::Kind::Progress(progress) => {
                 let (id, bytes) = (GrantId(progress.grant), progress.bytes);
                 machines.grant(now, grant::Event::Progress { session: sid, id, bytes });
+                return Ok(());
+            }
+            from_client::Kind::Writers(report) => {
+                if machines.is_remembered(sid) {
+                    machines.feed.report(sid, &report);
+                }
                 return Ok(());
             }
             from_client::Kind::Ack(ack) => callback::Event::Ack {
@@ -274,6 +274,29 @@ impl Sessions {
     pub fn close_streams(&self) {
         self.state.lock().outboxes.shutdown();
     }
+}
+
+/// Sends the recalls that an earlier stream may have lost.
+fn repeat_recalls(machines: &mut Machines, now: BootTime, sid: SessionId) {
+    let recalls: Vec<_> = machines
+        .grants
+        .grants()
+        .filter(|g| g.grant.session == sid && matches!(g.state, grant::State::Recalling { .. }))
+        .map(|g| g.grant)
+        .collect();
+    for g in recalls {
+        if !g.token {
+            machines.outboxes.recall(sid, g.ino, g.id, g.fence, g.min_until.since(now));
+        }
+        for part in machines.grants.recalled_parts(g.ino, g.id) {
+            machines.outboxes.recall_part(&g, part);
+        }
+    }
+    // The client may also have missed the grant of a lock right, and would never return it.
+    machines.change_locks(now, |locks, now| {
+        locks.recall_rights_of(now, sid);
+        Vec::new()
+    });
 }
 
 /// Ends what a killed daemon held and its successor does not know.

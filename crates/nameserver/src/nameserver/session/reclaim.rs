@@ -6,13 +6,14 @@
 use super::Sessions;
 use super::control::lost_to;
 use crate::nameserver::Caller;
+use crate::nameserver::locks::record::claimed_lock;
 use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::machines::Machines;
 use dfs_core::grant::{self, Mode};
-use dfs_core::lock::{self, Owner, RecordLock};
+use dfs_core::lock;
 use dfs_core::session::{Effect, Event, LostItem};
 use dfs_core::{BootTime, Code, Fence, FsError, GrantId, Ino, Result, SessionId, callback, limits};
-use dfs_proto::convert::{ino_from, lock_kind_from, object_from, range_from};
+use dfs_proto::convert::{ino_from, object_from, range_from};
 use dfs_proto::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -163,15 +164,12 @@ fn reclaim_lock(
 ) -> Result<(), LostItem> {
     let (sid, ino) = (caller.sid, ino_from(claim.ino));
     let item = LostItem::Locks { ino };
-    let range = lock::range_of(claim.start, claim.end).map_err(|_| item)?;
+    let lock = claimed_lock(sid, claim).map_err(|_| item)?;
     // Locks are revoked only during a lapse, so such a client claims none of those.
     let knows_losses = caller.checked_lapse == Some(machines.lapses.last(sid));
     if !knows_losses && !machines.sessions.may_reclaim(sid, item) {
         return Err(item);
     }
-    let (owner, kind) = (Owner { session: sid, owner: claim.owner }, lock_kind_from(claim.kind()));
-    let v1::ReclaimLock { pid, exclusive, one_client, .. } = *claim;
-    let lock = RecordLock { owner, kind, pid, exclusive, one_client, range };
     let event = |req| lock::Event::Reclaim { req, ino, lock };
     let (_, mut answer) = machines.request_lock(now, event);
     if matches!(answer.try_recv(), Ok(Ok(()))) { Ok(()) } else { Err(item) }

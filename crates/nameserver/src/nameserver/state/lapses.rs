@@ -3,7 +3,7 @@
 //! with them.
 
 use crate::storage::metadata::{Batch, Read};
-use dfs_core::{OpId, Result, Seq, SessionId};
+use dfs_core::{Ino, OpId, Result, Seq, SessionId};
 use std::collections::HashMap;
 
 /// The operation number of the record, which follows that of the preallocated numbers.
@@ -11,7 +11,11 @@ const RECORD: OpId = OpId((1 << 62) + (1 << 60) + 1);
 
 /// The sequence number of each session's latest lapse.
 #[derive(Debug, Default)]
-pub struct Lapses(HashMap<SessionId, Seq>);
+pub struct Lapses {
+    last: HashMap<SessionId, Seq>,
+    /// The lapse in which a session last lost its locks on an inode, since the server's start.
+    lock_losses: HashMap<SessionId, HashMap<Ino, Seq>>,
+}
 
 impl Lapses {
     /// The lapses that earlier leaders have stored for these sessions.
@@ -27,7 +31,7 @@ impl Lapses {
 
     /// The latest lapse of a session; 0 if it has had none.
     pub(crate) fn last(&self, sid: SessionId) -> Seq {
-        self.0.get(&sid).copied().unwrap_or_default()
+        self.last.get(&sid).copied().unwrap_or_default()
     }
 
     /// Fails with `Fenced` if a request was checked before the latest lapse of its session.
@@ -38,11 +42,25 @@ impl Lapses {
     }
 
     pub(crate) fn set(&mut self, sid: SessionId, lapse: Seq) {
-        self.0.insert(sid, lapse);
+        self.last.insert(sid, lapse);
+    }
+
+    /// Records that a session loses its locks on an inode in its current lapse.
+    pub(crate) fn record_lock_loss(&mut self, sid: SessionId, ino: Ino) {
+        if let Some(lapse) = self.last.get(&sid) {
+            self.lock_losses.entry(sid).or_default().insert(ino, *lapse);
+        }
+    }
+
+    /// Whether a client that has handled the lapses up to `handled` knows of such a loss.
+    pub(crate) fn is_lock_loss_known(&self, sid: SessionId, ino: Ino, handled: Seq) -> bool {
+        let lapse = self.lock_losses.get(&sid).and_then(|losses| losses.get(&ino));
+        lapse.is_some_and(|lapse| *lapse <= handled) && handled <= self.last(sid)
     }
 
     pub(crate) fn forget(&mut self, sid: SessionId) {
-        self.0.remove(&sid);
+        self.last.remove(&sid);
+        self.lock_losses.remove(&sid);
     }
 }
 

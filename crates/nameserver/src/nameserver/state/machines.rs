@@ -6,6 +6,7 @@
 //!
 //! Lock order: this lock, then the sequencer's. Nothing here blocks or waits.
 
+mod locks;
 mod sessions;
 
 use super::absences::Absences;
@@ -18,6 +19,7 @@ use super::preallocated::PreallocatedInodes;
 use super::replay::Replay;
 use super::uploads::Uploads;
 use crate::nameserver::Caller;
+use crate::nameserver::committer::feed::Feed;
 use crate::nameserver::mutation::{GrantedPromises, Guard, Mutation, Signal};
 use crate::timers::timers;
 use dfs_core::callback::{self, CallbackManager, Key, MutationId};
@@ -29,7 +31,7 @@ use dfs_core::session::{self, LostItem, SessionTable};
 use dfs_core::{BootTime, Fence, FsError, Ino, RequestId, Result, Seq, SessionId, negotiate};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// All state machines of the name server.
 pub struct Machines {
@@ -45,6 +47,10 @@ pub struct Machines {
     pub hub: CallbackManager,
     /// Record locks.
     pub locks: LockTable,
+    /// Notified after every change of `locks`.
+    pub(crate) locks_changed: Arc<Notify>,
+    /// The number of running listings, during which no lock right is granted.
+    pub(crate) right_suspensions: usize,
     /// Uploads of objects that are not committed yet.
     pub uploads: Uploads,
     /// Inode numbers preallocated to clients.
@@ -59,6 +65,8 @@ pub struct Machines {
     pub replay: Replay,
     /// Outgoing message queues of the clients.
     pub outboxes: Outboxes,
+    /// The committer's feed, for which the end of a session or a lease can be a close.
+    pub(crate) feed: Arc<Feed>,
     seq: Arc<Mutex<Sequencer>>,
     mutations: HashMap<MutationId, oneshot::Sender<Signal>>,
     kept: HashMap<MutationId, GrantedPromises>,
@@ -103,6 +111,8 @@ impl Machines {
                 ..callback::Config::for_memory(memory)
             }),
             locks: LockTable::new(lock::Config::default()),
+            locks_changed: Arc::default(),
+            right_suspensions: 0,
             uploads: Uploads::default(),
             reserved: PreallocatedInodes::default(),
             delegations: DelegationTable::default(),
@@ -110,6 +120,7 @@ impl Machines {
             lapses: Lapses::default(),
             replay: Replay::default(),
             outboxes: Outboxes::default(),
+            feed: Arc::default(),
             seq,
             mutations: HashMap::new(),
             kept: HashMap::new(),
@@ -154,8 +165,7 @@ impl Machines {
 
     /// Steps the lock table.
     pub fn lock(&mut self, now: BootTime, event: lock::Event) {
-        let effects = self.locks.step(now, event);
-        self.run(now, effects.into_iter().map(Effect::Lock));
+        self.change_locks(now, |locks, now| locks.step(now, event));
     }
 
     /// Fires the expired timers of every machine.
@@ -276,7 +286,7 @@ impl Machines {
         Ok(())
     }
 
-    /// The record locks that are held on a file.
+    /// The record locks that are held on a file. A right counts as an exclusive lock.
     pub(crate) fn locks_on(&self, ino: Ino) -> impl Iterator<Item = lock::RecordLock> {
         let held = self
             .locks
@@ -374,10 +384,6 @@ impl Machines {
         queue.extend(effects.into_iter().map(Effect::Hub));
     }
 
-    fn queue_lock(&mut self, now: BootTime, event: lock::Event, queue: &mut VecDeque<Effect>) {
-        queue.extend(self.locks.step(now, event).into_iter().map(Effect::Lock));
-    }
-
     /// Whether the session is journaled. Ephemeral sessions are not, as they cannot reconnect.
     pub fn is_remembered(&self, sid: SessionId) -> bool {
         self.rows.contains_key(&sid)
@@ -403,7 +409,7 @@ impl Machines {
             }
             grant::Effect::RecallPart { grant, range } => self.outboxes.recall_part(&grant, range),
             grant::Effect::Revoked { session, ino, id, fence } => {
-                self.grant_ended(fence);
+                self.grant_ended(session, ino, fence);
                 self.outboxes.revoked(session, ino, id, fence);
             }
             grant::Effect::JournalLost { session, ino, id, fence } => {
@@ -412,28 +418,16 @@ impl Machines {
             }
             // The caller of the release or reclaim reads the table itself.
             grant::Effect::Reclaimed { .. } | grant::Effect::Fenced { .. } => {}
-            grant::Effect::Dropped { fence, .. } => self.grant_ended(fence),
+            grant::Effect::Dropped { session, ino, fence, .. } => {
+                self.grant_ended(session, ino, fence)
+            }
         }
     }
 
-    fn grant_ended(&mut self, fence: Fence) {
+    fn grant_ended(&mut self, session: SessionId, ino: Ino, fence: Fence) {
+        self.feed.lease_ended(session, ino);
         self.uploads.grant_ended(fence);
         self.rescued.remove(&fence);
-    }
-
-    fn lock_effect(&mut self, now: BootTime, effect: lock::Effect, queue: &mut VecDeque<Effect>) {
-        match effect {
-            lock::Effect::Granted { req } => self.answer_lock(req, Ok(())),
-            lock::Effect::Denied { req, denial } => {
-                self.answer_lock(req, Err(FsError::from(denial.code())));
-            }
-            lock::Effect::JournalLost { session, ino } => {
-                self.record_revocation(now, session, LostItem::Locks { ino }, queue);
-                self.record(Entry::Nothing, Continuation::Locks { ino, session });
-                let revoked = self.with_seq(|m, seq| m.grants.revoke_all(now, session, ino, seq));
-                queue.extend(revoked.into_iter().map(Effect::Grant));
-            }
-        }
     }
 
     fn hub_effect(&mut self, effect: callback::Effect) {
@@ -462,12 +456,6 @@ impl Machines {
     fn answer_grant(&mut self, req: RequestId, answer: Result<grant::Grant, FsError>) {
         if let Some(waiter) = self.requests.remove(&req) {
             // A request whose caller is gone is cancelled by its guard.
-            let _ = waiter.send(answer);
-        }
-    }
-
-    fn answer_lock(&mut self, req: RequestId, answer: Result<(), FsError>) {
-        if let Some(waiter) = self.lock_requests.remove(&req) {
             let _ = waiter.send(answer);
         }
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dfs_core::callback::{Item, Push};
 use dfs_core::grant::Grant;
 use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::lock::Right;
 use dfs_core::range::Range;
 use dfs_core::{Fence, GrantId, Ino, Seq, SessionId, negotiate};
 use dfs_proto::convert::range_to;
@@ -137,15 +138,22 @@ impl Outboxes {
     /// Recalls a grant.
     pub fn recall(&mut self, sid: SessionId, ino: Ino, id: GrantId, fence: Fence, hold: Duration) {
         let hold_ms = hold.as_millis().min(u128::from(u32::MAX)) as u32;
-        let recall = v1::Recall { grant: id.0, fence: fence.0, ino: ino.0, hold_ms, part: None };
+        let recall =
+            v1::Recall { grant: id.0, fence: fence.0, ino: ino.0, hold_ms, ..Default::default() };
         self.send(sid, from_server::Kind::Recall(recall));
     }
 
     /// Recalls a part of a token.
     pub fn recall_part(&mut self, token: &Grant, range: Range) {
         let (grant, fence, part) = (token.id.0, token.fence.0, Some(range_to(range)));
-        let recall = v1::Recall { grant, fence, ino: token.ino.0, hold_ms: 0, part };
+        let recall = v1::Recall { grant, fence, ino: token.ino.0, part, ..Default::default() };
         self.send(token.session, from_server::Kind::Recall(recall));
+    }
+
+    /// Recalls a lock right.
+    pub(crate) fn recall_lock_right(&mut self, right: &Right) {
+        let recall = v1::Recall { ino: right.ino.0, lock_right: right.id, ..Default::default() };
+        self.send(right.session, from_server::Kind::Recall(recall));
     }
 
     /// Notifies all connected clients that the limits of a quota have changed.

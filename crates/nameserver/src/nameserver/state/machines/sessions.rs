@@ -19,6 +19,7 @@ impl Machines {
             session::Effect::JournalLost { sid, item } => self.record_loss(sid, item),
             session::Effect::Lapsed { sid } => {
                 tracing::info!(session = %sid, "session lapsed");
+                self.feed.session_ended(sid);
                 self.record_lapse(sid);
                 self.record_row(sid, |row| row.absent = true);
                 self.queue_hub(now, callback::Event::Void { session: sid }, queue);
@@ -49,6 +50,7 @@ impl Machines {
             }
             session::Effect::Gone { sid } => {
                 self.rows.remove(&sid);
+                self.feed.session_ended(sid);
                 self.queue_hub(now, callback::Event::Gone { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Gone { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Gone { session: sid }, queue);
