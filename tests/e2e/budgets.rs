@@ -1,5 +1,7 @@
 //! Exact RPC counts for each operation.
 
+mod locks;
+
 use dfs_tests::budget::{self, Calls};
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory};

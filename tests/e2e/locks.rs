@@ -5,6 +5,7 @@ mod persistent;
 mod processes;
 mod queries;
 mod random;
+mod rights;
 mod worker;
 
 use dfs_proto::v1::LockKind;

@@ -26,6 +26,8 @@ pub enum Verb {
     Append,
     ReadLog,
     Count,
+    /// Increment one counter several times in a row, which earns a lock right.
+    Recount,
     /// Replace two files in one transaction.
     Transact,
     ReadPair,

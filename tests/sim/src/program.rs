@@ -88,6 +88,7 @@ impl Program {
             Verb::Append => return self.append().await,
             Verb::ReadLog => return self.read_log().await,
             Verb::Count => return self.count().await,
+            Verb::Recount => return self.recount().await,
             Verb::Transact => return self.transact().await,
             Verb::ReadPair => return self.read_pair().await,
             Verb::Snapshot => return Box::pin(self.snapshot()).await,

@@ -23,3 +23,12 @@ fn one_seed_gives_one_trace() {
     });
     assert!(traces.windows(2).all(|pair| pair[0] != pair[1]));
 }
+
+/// The seeds are those of the scenarios `lock-rights`, `lock-rights-lapse` and `lock-rights-restart`.
+#[test]
+fn simulations_take_locks_under_a_right() {
+    for first in [57, 58, 59] {
+        let mut seeds = (first..).step_by(64).take(5);
+        assert!(seeds.any(|seed| trace(seed).contains("count-cached")), "seed {first}");
+    }
+}

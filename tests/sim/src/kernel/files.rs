@@ -238,6 +238,11 @@ impl Kernel {
         code(serve(work).await)
     }
 
+    /// The lock requests that the mount has sent to the server.
+    pub fn lock_requests(&self) -> u64 {
+        self.vfs.client().metrics.rpcs().get("lock").copied().unwrap_or(0)
+    }
+
     /// Releases the lock.
     pub async fn unlock(&self, open: &Open) -> Outcome<()> {
         let lock = open.lock.expect("it was locked");

@@ -26,7 +26,20 @@ const NONSENSE: u64 = 1 << 50;
 impl Program {
     /// Increments a counter.
     pub(super) async fn count(&mut self) {
-        let (file, kind) = COUNTS[self.random.random_range(0..COUNTS.len())];
+        let counter = COUNTS[self.random.random_range(0..COUNTS.len())];
+        self.increment(counter).await;
+    }
+
+    /// Increments a counter several times.
+    pub(super) async fn recount(&mut self) {
+        let counter = COUNTS[self.random.random_range(0..COUNTS.len())];
+        for _ in 0..self.random.random_range(3..10) {
+            self.increment(counter).await;
+            self.linger(Duration::from_millis(400)).await;
+        }
+    }
+
+    async fn increment(&mut self, (file, kind): (&'static str, Kind)) {
         let from = self.begin(format!("lock {file}"));
         let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
         let mut open = match self.kernel.create(self.root, &name(file), flags).await {
@@ -36,6 +49,7 @@ impl Program {
                 return;
             }
         };
+        let requests = self.kernel.lock_requests();
         let locked = self.kernel.lock(&mut open, kind, from).await;
         self.history.end(from, locked);
         if locked.is_err() {
@@ -43,7 +57,9 @@ impl Program {
             return;
         }
         let turn = self.history.enter(&self.machine, file);
-        let from = self.begin(format!("count {file}"));
+        // A trigger can thus aim at the holder of a lock that the server does not know.
+        let call = if self.kernel.lock_requests() == requests { "count-cached" } else { "count" };
+        let from = self.begin(format!("{call} {file}"));
         let mut counted = self.next(&mut open, file, turn).await;
         // Otherwise the close releases the lock, and also saves the data written through a mapping.
         let unlocks = !open.closed && self.random.random_bool(0.5);

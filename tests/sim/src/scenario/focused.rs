@@ -64,6 +64,16 @@ const NO_AMBUSH: CallTrigger = CallTrigger {
 };
 const UNSAVED: Duration = Duration::from_millis(30);
 
+/// The pauses let the server forget contention, so that it grants rights again.
+const LOCK_RIGHTS: Scenario = Scenario {
+    mix: &[(Recount, 3), (Count, 1)],
+    clients: Some(2),
+    calls: 6,
+    pause: Duration::from_secs(40),
+    ..CONTENDED
+};
+const UNDER_A_RIGHT: CallTrigger = CallTrigger { calls: &["count-cached"], times: 3, ..NO_AMBUSH };
+
 pub(super) const FOCUSED: &[Scenario] = &[
     Scenario { name: "failover", faults: Faults::Cluster(ClusterEvent::Failures), ..CLUSTER },
     Scenario { name: "drain", faults: Faults::Cluster(ClusterEvent::Drain), ..CLUSTER },
@@ -406,4 +416,19 @@ pub(super) const FOCUSED: &[Scenario] = &[
     },
     Scenario { name: "partial", faults: Faults::Cluster(ClusterEvent::Partial), ..CLUSTER },
     Scenario { name: "bucket", has_bucket: true, calls: 40, faults: Faults::Random, ..CLUSTER },
+    Scenario { name: "lock-rights", faults: Faults::Random, ..LOCK_RIGHTS },
+    Scenario {
+        name: "lock-rights-lapse",
+        faults: Faults::CallTrigger(CallTrigger {
+            caller: Some(Outage::Cut),
+            lasts_ms: LONG,
+            ..UNDER_A_RIGHT
+        }),
+        ..LOCK_RIGHTS
+    },
+    Scenario {
+        name: "lock-rights-restart",
+        faults: Faults::CallTrigger(CallTrigger { server: Some(Outage::Kill), ..UNDER_A_RIGHT }),
+        ..LOCK_RIGHTS
+    },
 ];
