@@ -49,6 +49,16 @@ pub struct Meta {
     pub time: Timestamp,
 }
 
+impl Meta {
+    /// The error of the write whose data the entry has, if the stored reason names one.
+    pub(crate) fn write_error(&self) -> Option<Code> {
+        let refusal = REFUSALS.iter().find(|(_, ending)| self.reason.ends_with(ending));
+        refusal
+            .map(|(code, _)| *code)
+            .or(self.reason.starts_with(WRITE_FAILURE).then_some(Code::Io))
+    }
+}
+
 /// One entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {

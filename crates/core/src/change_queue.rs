@@ -7,8 +7,13 @@
 
 use crate::name::Name;
 use crate::{Code, Ino};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+
+/// The spans that [`Fences`] keeps.
+const SPANS_MAX: usize = 1024;
+/// The lost inodes that it keeps.
+const LOST_INODES_MAX: usize = 16 * 1024;
 
 /// What a change does, as far as its order depends on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +123,9 @@ pub struct Fences {
     spans: Vec<Span>,
     /// The inodes whose exclusive creation was acknowledged and then refused or cancelled.
     lost_inodes: BTreeSet<Ino>,
+    /// The same inodes, oldest first.
+    lost_order: VecDeque<Ino>,
+    lost_count: u64,
 }
 
 #[derive(Debug)]
@@ -143,6 +151,42 @@ impl Fences {
             span.numbers.start = span.numbers.start.min(last.numbers.start);
         }
         self.spans.push(span);
+        if self.spans.len() > SPANS_MAX {
+            self.merge_oldest();
+        }
+    }
+
+    /// Joins the oldest span that has a successor of its user and kind with that successor. Older
+    /// changes stay cancelled, and so are those between the two. Spans of lost locks are joined
+    /// last, because they concern open handles too.
+    fn merge_oldest(&mut self) {
+        let pair = |is_lost_lock: bool| {
+            let mut first = BTreeMap::new();
+            let mut spans =
+                self.spans.iter().enumerate().filter(|(_, it)| it.is_lost_lock == is_lost_lock);
+            spans.find_map(|(at, span)| Some((first.insert(span.uid, at)?, at)))
+        };
+        let older_half = pair(false).filter(|(_, later)| *later < SPANS_MAX / 2);
+        if let Some((earlier, later)) = older_half.or_else(|| pair(true)).or_else(|| pair(false)) {
+            let start = self.spans[earlier].numbers.start.min(self.spans[later].numbers.start);
+            self.spans[later].numbers.start = start;
+            self.spans.remove(earlier);
+        }
+    }
+
+    fn add_lost_inode(&mut self, ino: Ino) {
+        if self.lost_inodes.insert(ino) {
+            self.lost_order.push_back(ino);
+            self.lost_count += 1;
+        }
+        if self.lost_order.len() > LOST_INODES_MAX {
+            self.lost_order.pop_front().map(|oldest| self.lost_inodes.remove(&oldest));
+        }
+    }
+
+    /// How many inodes were ever added to [`lost_inodes`](Self::lost_inodes).
+    pub fn lost_inode_count(&self) -> u64 {
+        self.lost_count
     }
 
     /// Whether a change that a user made at `number` is cancelled.
@@ -158,7 +202,7 @@ impl Fences {
         Some(span.numbers.start.max(start))
     }
 
-    /// The inodes that a program has created exclusively, but the server has not.
+    /// The latest inodes that a program has created exclusively, but the server has not.
     pub fn lost_inodes(&self) -> &BTreeSet<Ino> {
         &self.lost_inodes
     }
@@ -253,7 +297,9 @@ impl<T> ChangeQueue<T> {
         let is_lost_lock = refused.loses_lock(code);
         fences.add(Span { uid: refused.uid, numbers: since.clone(), is_lost_lock });
         let is_creation = refused.kind == ChangeKind::ExclusiveCreate;
-        fences.lost_inodes.extend(refused.inode.filter(|_| is_creation));
+        if let Some(ino) = refused.inode.filter(|_| is_creation) {
+            fences.add_lost_inode(ino);
+        }
         // A deferred create enters the queue after the calls that have begun to wait for it.
         let cancelled = self.records.range_mut(since).filter(|(at, record)| {
             let is_later = **at > number || record.stage == Stage::Waiting;
@@ -339,6 +385,18 @@ mod tests {
         assert_eq!(cancelled(8, Removal), [0; 0]);
         assert_eq!([3, 9, 10].map(|at| fences.lost_lock_since(7, at)), [Some(8), Some(9), None]);
         assert!(fences.has_refusal_after(9) && !fences.has_refusal_after(10));
+    }
+
+    #[test]
+    fn fences_take_bounded_space_and_forget_no_lost_lock() {
+        let (mut fences, count) = (Fences::default(), 2 * LOST_INODES_MAX as u64);
+        (0..count).for_each(|number| fences.add_lost_inode(Ino(number)));
+        let starts = (0..3 * SPANS_MAX as u64).map(|number| 10 * number);
+        starts.clone().for_each(|at| fences.add_lost_lock(7, at..at + 1));
+        assert_eq!((fences.spans.len(), fences.lost_inodes().len()), (SPANS_MAX, LOST_INODES_MAX));
+        assert!(fences.lost_inode_count() == count && fences.lost_inodes.contains(&Ino(count - 1)));
+        assert!(starts.clone().all(|at| fences.cancels(7, Update, at)));
+        assert!(!fences.cancels(7, Update, starts.last().unwrap() - 1));
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub mod identity;
 pub mod inode_state;
 pub mod limits;
 pub mod lock;
+#[doc(hidden)]
+pub mod loss;
 pub mod memory;
 pub mod mountinfo;
 pub mod name;

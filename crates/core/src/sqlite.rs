@@ -15,7 +15,19 @@ pub fn database_name(file: &[u8]) -> &[u8] {
     of_log.or(database_of_journal(file)).unwrap_or(file)
 }
 
+/// Whether two different names in one directory belong to the same database.
+#[doc(hidden)]
+pub fn are_companions(file: &[u8], other: &[u8]) -> bool {
+    file != other && database_name(file) == database_name(other)
+}
+
+/// Whether a file of this size can be a database. An empty or encrypted one has no header.
+#[doc(hidden)]
+pub fn may_be_database(size: u64) -> bool {
+    size.is_multiple_of(PAGE_MIN)
+}
+
 /// Whether a file of this size can have pages of a database.
 pub fn is_database_size(size: u64) -> bool {
-    size > 0 && size.is_multiple_of(PAGE_MIN)
+    size > 0 && may_be_database(size)
 }

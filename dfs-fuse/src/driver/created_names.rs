@@ -35,7 +35,7 @@ struct State {
     recent: VecDeque<Creation>,
     lost: Vec<Creation>,
     /// The number of lost creations when `recent` was last searched for them.
-    losses_seen: usize,
+    losses_seen: u64,
     processes: HashMap<u32, u32>,
 }
 
@@ -49,6 +49,9 @@ pub(super) trait Namespace {
 
     /// Calls `read` with the inodes whose creation was refused.
     fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>));
+
+    /// How many such inodes there have been. Only the latest are kept.
+    fn lost_inode_count(&self) -> u64;
 }
 
 impl Namespace for Vfs {
@@ -65,6 +68,10 @@ impl Namespace for Vfs {
 
     fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>)) {
         Vfs::with_lost_inodes(self, read);
+    }
+
+    fn lost_inode_count(&self) -> u64 {
+        Vfs::lost_inode_count(self)
     }
 }
 
@@ -168,12 +175,13 @@ impl<N: Namespace> CreatedNames<N> {
     fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         let State { recent, lost, losses_seen, .. } = &mut *state;
-        self.vfs.with_lost_inodes(|inodes| {
-            if std::mem::replace(losses_seen, inodes.len()) != inodes.len() {
+        let count = self.vfs.lost_inode_count();
+        if std::mem::replace(losses_seen, count) != count {
+            self.vfs.with_lost_inodes(|inodes| {
                 lost.extend(recent.iter().filter(|it| inodes.contains(&it.ino)).cloned());
                 recent.retain(|it| !inodes.contains(&it.ino));
-            }
-        });
+            });
+        }
         lost.retain(|it| it.first_refused.is_none_or(|at| at.elapsed() < CLEANUP));
         state
     }
@@ -203,6 +211,10 @@ mod tests {
 
         fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>)) {
             read(&self.lost.lock());
+        }
+
+        fn lost_inode_count(&self) -> u64 {
+            self.lost.lock().len() as u64
         }
     }
 

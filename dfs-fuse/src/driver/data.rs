@@ -5,9 +5,9 @@ use super::flags;
 use super::resent::Admission;
 use crate::requests::callers;
 use dfs_client::vfs::{Resent, Vfs};
-use dfs_core::Code;
 use dfs_core::access::Privilege;
 use dfs_core::range::Range;
+use dfs_core::{Code, Ino};
 use fuser::{OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
 use std::sync::Arc;
 
@@ -15,11 +15,12 @@ use std::sync::Arc;
 const COPY_MAX: u64 = 1 << 30;
 
 pub fn read(call: Call<'_>, fh: u64, off: u64, len: u32, for_pages: bool, reply: ReplyData) {
-    let vfs = call.vfs();
+    let (vfs, ino, short_reads) = (call.vfs(), call.ino, call.driver.short_reads.clone());
     let work = async move {
-        match for_pages {
-            true => vfs.read_pages(fh, off, len).await,
-            false => vfs.read(fh, off, len).await,
+        match short_reads {
+            _ if !for_pages => vfs.read(fh, off, len).await,
+            Some(reads) => reads.read(ino, fh, off, len).await,
+            None => vfs.read_pages(fh, off, len).await,
         }
     };
     call.serve(reply, work, |reply, data| reply.data(&data));
@@ -37,17 +38,25 @@ pub fn write(
     let vfs = call.vfs();
     let strips = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
     let mapped = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+    // A page has the stores of any process, whichever thread the request names.
+    let call = if mapped { Call { start: call.start.without_thread(), ..call } } else { call };
     // With direct I/O, no fsync follows for RWF_DSYNC or the mount option `sync`.
     let syncs = !mapped && flags::open(file_flags.0).sync;
     // `F_SETFL` can have changed this since the open.
     let appends = flags::open(file_flags.0).append;
     let now = || vfs.write_now(fh, off, data, strips);
-    // A write is at most `connect::MAX_WRITE` long.
-    let send_reply = |reply: ReplyWrite, written| reply.written(written as u32);
+    let extend = extender(&call, call.ino, off);
+    let send_reply = move |reply: ReplyWrite, written: usize| {
+        if !mapped {
+            extend(written as u64);
+        }
+        // A write is at most `connect::MAX_WRITE` long.
+        reply.written(written as u32);
+    };
     let earlier = call.earlier();
     let reply = match mapped || syncs || appends {
         true => reply,
-        false => match call.serve_now(reply, now, send_reply) {
+        false => match call.serve_now(reply, now, &send_reply) {
             Some(reply) => reply,
             None => return vfs.wrote(fh),
         },
@@ -80,6 +89,13 @@ pub fn write(
         .serve(reply, work, send_reply);
 }
 
+/// Returns a function to call before a reply that makes the kernel extend the file over that many
+/// bytes from `off`.
+fn extender(call: &Call<'_>, ino: Ino, off: u64) -> impl Fn(u64) + use<> {
+    let sizes = call.driver.numbers.sizes().clone();
+    move |len| sizes.raise(ino, off.saturating_add(len))
+}
+
 /// A write to a handle that waits for a takeover. Dropping it means that the wait has failed.
 struct HeldWrite(Option<(Arc<Vfs>, u64, Range)>);
 
@@ -100,7 +116,13 @@ impl Drop for HeldWrite {
 pub fn fallocate(call: Call<'_>, fh: u64, off: u64, len: u64, bits: i32, reply: ReplyEmpty) {
     let vfs = call.vfs();
     let work = async move { vfs.fallocate(fh, off, len, flags::fallocate(bits)?).await };
-    call.serve(reply, work, |reply, ()| reply.ok());
+    let extend = extender(&call, call.ino, off);
+    call.serve(reply, work, move |reply, ()| {
+        if bits & nix::libc::FALLOC_FL_KEEP_SIZE == 0 {
+            extend(len);
+        }
+        reply.ok();
+    });
 }
 
 pub fn lseek(call: Call<'_>, fh: u64, off: i64, whence: i32, reply: ReplyLseek) {
@@ -120,9 +142,13 @@ pub struct End {
     pub off: u64,
 }
 
-pub fn copy(call: Call<'_>, from: End, to: End, len: u64, reply: ReplyWrite) {
-    let vfs = call.vfs();
+/// Copies into the inode `target`.
+pub fn copy(call: Call<'_>, from: End, to: End, target: Ino, len: u64, reply: ReplyWrite) {
+    let (vfs, extend) = (call.vfs(), extender(&call, target, to.off));
     let len = len.min(COPY_MAX);
     let work = async move { vfs.copy_file_range(from.fh, from.off, to.fh, to.off, len).await };
-    call.serve(reply, work, |reply, copied| reply.written(copied as u32));
+    call.serve(reply, work, move |reply, copied| {
+        extend(copied);
+        reply.written(copied as u32);
+    });
 }

@@ -23,12 +23,14 @@ mod passthrough;
 mod relative_times;
 mod replayed;
 mod resent;
+mod short_reads;
+mod size_probe;
 mod system_calls;
 mod xattr;
 
 use crate::attr::IdMap;
 use crate::events::{Events, KnownNames};
-use crate::notifier::RecentInodes;
+use crate::notifier::{Notifier, RecentInodes};
 use crate::requests::busy_poll::BusyPoll;
 use crate::requests::callers;
 use crate::requests::waitlist::{CHECK_AFTER, WaitList, WaitingRequest};
@@ -40,6 +42,7 @@ use dfs_core::attr::Kind;
 use dfs_core::event::Link;
 use fuser::{FileAttr, INodeNo, Request};
 use resent::Admission;
+use short_reads::ShortReads;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -65,6 +68,8 @@ pub struct Driver {
     /// Set with events or a handover table.
     known: Option<Arc<KnownNames>>,
     resends: Option<resent::Resends>,
+    /// Set if the mount point is known and the kernel supports size probes.
+    short_reads: Option<Arc<ShortReads>>,
 }
 
 /// The driver state that the control socket reports.
@@ -167,6 +172,7 @@ impl Driver {
             busy_poll,
             events: None,
             known: None,
+            short_reads: None,
         })
     }
 
@@ -176,6 +182,13 @@ impl Driver {
         let for_successor = || Arc::new(KnownNames::new(self.vfs.root(), table.clone(), false));
         let known = events.as_ref().map(|events| events.known.clone());
         Driver { known: known.or_else(|| table.is_enabled().then(for_successor)), events, ..self }
+    }
+
+    /// Lets the driver reach its own mount, to give the kernel the size of a truncated file.
+    pub(crate) fn mounted_on(self, mountpoint: &Path, notifier: Arc<Notifier>) -> Driver {
+        let (vfs, numbers) = (self.vfs.clone(), self.numbers.clone());
+        let short_reads = ShortReads::new(vfs, numbers, notifier, mountpoint.to_owned());
+        Driver { short_reads: Some(short_reads), ..self }
     }
 
     /// Shows the account's files as those of `person`, if given, instead of the mounting user.
@@ -225,6 +238,7 @@ impl Driver {
         let tid = request.pid();
         let start =
             self.system_calls.continued_by(tid, op).unwrap_or_else(|| self.vfs.call_start());
+        let start = start.of_thread(request.uid().unwrap_or(u32::MAX), tid);
         let tracked = self.resends.as_ref().map(|resends| resends.begin(request));
         let start = tracked.map_or(start, |tracked| start.of_request(tracked.id));
         Call {

@@ -1,11 +1,11 @@
 //! Runs a metadata change to completion (PROTOCOL 2.7, 3.2, 3.3).
 
-use crate::client::Client;
+use crate::client::{Client, lock_holders};
 use crate::direct_send::{self, StartedTask};
 use crate::interrupt;
 use crate::metadata::Key;
 use crate::pending::queue::Place;
-use crate::transport::Call;
+use crate::transport::{Call, Verb};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
@@ -39,6 +39,10 @@ pub(crate) async fn run<Q: Call>(
     place: Arc<Place>,
     apply: impl FnOnce(&Client, &Q::Reply) -> Result<()> + Send + 'static,
 ) -> Result<Q::Reply> {
+    // The data of a commit has other authors than the current call.
+    if !matches!(Q::VERB, Verb::Commit) {
+        place.under_lock(lock_holders::admit(client, lock_holders::targets(&touched))?);
+    }
     client.session.gate().await?;
     client.metadata.begin_change(&touched);
     let running = ChangeGuard { client: Arc::clone(client), touched };

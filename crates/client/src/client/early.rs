@@ -3,7 +3,7 @@
 //! this client, where no other client can observe whether the server has executed them yet.
 //! Delegations are requested when changes keep waiting for the server.
 
-use crate::client::Client;
+use crate::client::{Client, lock_holders};
 use crate::config::RetryPolicy;
 use crate::direct_send;
 use crate::interrupt;
@@ -112,7 +112,11 @@ impl Client {
         if !creates.are_sent(&deferred) && !planted(Fault::RenamedBeforeClose) {
             return Ok(false);
         }
+        // A new inode has no location yet.
+        let existing = change.inode.filter(|_| change.kind != ChangeKind::ExclusiveCreate);
         let concerned: Vec<Ino> = holds.iter().copied().chain(change.inode).collect();
+        let lock_guard =
+            lock_holders::admit(self, change.dir.into_iter().chain(existing).collect())?;
         let (sent, stamp, now) = (Sent::default(), self.metadata.stamp(), self.clock.now());
         let applied = self.pending.queue.push_applied(change, || {
             let (request, local) = apply(self.session.server_time())?;
@@ -123,10 +127,15 @@ impl Client {
             ))
         });
         let Some(((request, local), place)) = applied else { return Ok(false) };
+        place.under_lock(lock_guard);
         let (answer, is_answered) = oneshot::channel();
         let (creds, client) = (creds.clone(), Arc::clone(self));
         let task = direct_send::begin(&self.runtime, async move {
             let reply = client.rpc.call_at(&creds, request, Some(&place)).await;
+            if let Some(create) = deferred.first() {
+                // Replies are applied in the order of execution.
+                place.earlier(Some(create.reserved.ino)).wait().await;
+            }
             let done = reply.and_then(|reply| client.confirm(&local, stamp, now, reply.into()));
             if let Err(error) = &done {
                 client.forget_in_kernel(client.metadata.undo(&local), None);

@@ -58,6 +58,8 @@ pub trait ContentHooks: Send + Sync {
     fn revoked(&self, revoked: v1::Revoked);
     /// A grant or the record locks of an inode were lost while the session was disconnected.
     fn lost(&self, lost: v1::Lost);
+    /// Programs have lost exclusive locks, so their unsaved data must not be committed.
+    fn holders_stopped(&self) {}
     /// The server does not have these content versions.
     fn versions_lost(&self, _lost: &RangeSet) {}
     /// The limits of a quota have changed.

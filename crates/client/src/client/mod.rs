@@ -7,6 +7,7 @@
 pub(crate) mod change;
 pub(crate) mod early;
 mod hooks;
+pub(crate) mod lock_holders;
 mod open_dirs;
 mod replies;
 mod succession;

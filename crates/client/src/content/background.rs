@@ -83,7 +83,9 @@ impl Content {
         self.services.files.wakeups.deadlines.set_idle();
         let has_fences =
             self.services.client.pending.queue.retire_fences(|| self.has_fenced_work());
-        has_fences || self.services.files.has_deadlines()
+        let has_holds =
+            super::lock_holders::retire(&self.services, || self.sender.has_recovered_creates());
+        has_fences || has_holds || self.services.files.has_deadlines()
     }
 
     /// Whether the cache may hold anything that was made under a lost lock.

@@ -9,7 +9,9 @@ use crate::content::file::table::FileTable;
 use crate::content::file::{File, State};
 use crate::content::remote::Remote;
 use crate::handover::{Kind, Loss};
+use crate::pending::queue::fences::current_stamp;
 use dfs_core::inode_state::{Effect, Event};
+use dfs_core::loss::{self, Authors};
 use dfs_proto::convert;
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
@@ -80,14 +82,21 @@ impl Dispatcher {
         let effect = state.machine.step(self.client.clock.now(), event);
         if had_lock && state.machine.is_locked() && state.machine.writable().is_none() {
             // The rescue checks the base version of unsaved bytes.
-            state.lock_lost_at = (!was_dirty).then(|| state.view.working.version());
+            let version = (!was_dirty).then(|| state.view.working.version());
+            state.losses.step(loss::Event::LeaseLost(version));
         }
         if effect == Some(Effect::SaveAside) {
             self.client.table().record_loss(Some(file.ino), Loss::Writes);
             state.lose();
         }
         self.share_staged(file, state);
+        self.track_writers(file, state, event);
         if event == Event::Wrote {
+            if !was_dirty {
+                state.authors = Authors::default();
+                state.losses.step(loss::Event::Clean);
+            }
+            current_stamp().into_iter().for_each(|stamp| state.authors.add(stamp));
             let earlier = was_dirty.then_some(state.origin);
             state.origin = self.client.pending.queue.origin(state.writer, earlier);
             if was_dirty {
@@ -100,6 +109,21 @@ impl Dispatcher {
         file.changed.notify_waiters();
         if let Some(effect) = effect {
             self.dispatch(file, effect);
+        }
+    }
+
+    /// Counts a file as being written while it has a writer, or the unsaved data of a closed one.
+    fn track_writers(&self, file: &File, state: &mut State, event: Event) {
+        let writers = &self.client.session.outbox.writers;
+        if !state.has_work() {
+            state.unsaved_close = None;
+        } else if matches!(event, Event::WriterClosed | Event::Rescued(_)) {
+            state.unsaved_close = Some(writers.until_saved(file.ino, state.closing > 0));
+        }
+        match event {
+            Event::WriterOpened => writers.open(file.ino),
+            Event::WriterClosed => writers.close(file.ino),
+            _ => {}
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::file::last_commit::LastCommit;
 use super::read::mappings;
-use super::{Content, lost_locks};
+use super::{Content, lock_holders, lost_locks};
 use crate::client::{BoxFuture, ContentHooks, ReclaimState};
 use crate::direct_send;
 use crate::transport::Sent;
@@ -11,7 +11,7 @@ use dfs_core::inode_state::{Effect, Event, InodeState};
 use dfs_core::limits::LEASE_HOLD_MIN_APPEND;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::{Range, RangeSet};
-use dfs_core::{Fence, GrantId, Ino, Result};
+use dfs_core::{Fence, GrantId, Ino, Result, loss};
 use dfs_proto::{convert, v1};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -129,12 +129,16 @@ impl ContentHooks for Content {
         }
     }
 
+    fn holders_stopped(&self) {
+        lock_holders::reject_data(&self.services).into_iter().for_each(|it| self.tokens.reject(it));
+    }
+
     fn versions_lost(&self, lost: &RangeSet) {
         for file in self.services.files.all() {
             let mut state = file.lock();
             let version = state.view.working.version();
             if lost.overlaps(Range::of_len(version, 1)) {
-                state.lost_version = Some(version);
+                state.losses.step(loss::Event::VersionLost(version));
             }
         }
     }

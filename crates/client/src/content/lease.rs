@@ -15,7 +15,7 @@ use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::limits::{LEASE_HOLD_MIN_APPEND, REPLY_DATA_MAX};
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Result, loss};
 use dfs_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,11 +125,7 @@ impl LeaseManager {
         let version = update.attr.content_ver;
         file.lock().bytes_max = update.bytes_max;
         self.versions.adopt(file, update).await?;
-        {
-            let mut state = file.lock();
-            let is_broken = state.lock_lost_at.take().is_some_and(|lost_at| lost_at != version);
-            state.lock_breaks += u64::from(is_broken);
-        }
+        file.lock().losses.step(loss::Event::LeaseGranted(version));
         self.record_owner(file, lease_request.creds.uid, held)?;
         // The server counts the guaranteed time from the grant, and an appender's may be over
         // before the reply arrives. The lease would then pass from client to client unused.

@@ -3,15 +3,20 @@
 //!
 //! The open handles of the file fail. Changes by name or through new handles fail until the program
 //! has released its exclusive lock. SQLite writes its logs under the locks of other files, so the
-//! files of a database count as one.
+//! files of a database count as one. These rules stop every program; those of [`lock_holders`] stop
+//! the holder in the whole directory.
 
 use super::file::handle::{Handle, WritePosition};
+pub(crate) use super::lock_holders::place_of;
+use super::lock_holders::{check_writer, is_same_database};
 use super::services::Services;
+use crate::client::lock_holders;
 use crate::handover::Loss;
 use crate::metadata::Target;
 use crate::pending::queue::Guard;
 use crate::types::RecordLock;
 use crate::wait;
+use dfs_core::loss::Event;
 use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result, sqlite};
@@ -43,14 +48,33 @@ pub(super) fn fail_handles(services: &Services, ino: Ino) {
     for file in files.all() {
         if file.ino == ino || file.lock().place.as_ref().is_some_and(is_related) {
             client.table().record_loss(Some(file.ino), Loss::Everything);
-            file.lock().lock_losses += 1;
+            file.lock().losses.step(Event::LocksLost);
             client.session.rollbacks.locks_lost(file.ino);
         }
     }
 }
 
-/// Fails with `Io` while a program relies on a lost exclusive lock that covers one of `subjects`.
+/// Fails with `Io` if a lost exclusive lock stops the caller, or covers one of `subjects`.
 pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
+    check_caller(services, subjects)?;
+    check_files(services, subjects)
+}
+
+fn check_caller(services: &Services, subjects: &[Subject]) -> Result<()> {
+    let is_locked = |place: &Place| {
+        let mut lost = services.client.locks.lost_exclusive().into_iter();
+        lost.any(|ino| place_of(services, ino).as_ref() == Some(place))
+    };
+    let target = |subject: &Subject| match subject {
+        Subject::Opened(place) if is_locked(place) => None,
+        Subject::Inode(ino) | Subject::Locked(ino, _) => Some(*ino),
+        Subject::Name((dir, _)) | Subject::Opened((dir, _)) => Some(*dir),
+    };
+    lock_holders::check(&services.client, &Vec::from_iter(subjects.iter().filter_map(target)))
+}
+
+/// Fails while any program relies on a lost exclusive lock that covers one of `subjects`.
+fn check_files(services: &Services, subjects: &[Subject]) -> Result<()> {
     for ino in services.client.locks.lost_exclusive() {
         let locked = place_of(services, ino);
         // The next holder may have replaced the file.
@@ -77,20 +101,28 @@ pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
 
 /// Like [`check`], at the start of a call that may follow the close of the locked file.
 pub(crate) async fn admit(services: &Services, subjects: &[Subject]) -> Result<()> {
-    let Err(error) = check(services, subjects) else { return Ok(()) };
-    let released = wait::until(&services.client.locks.released, || check(services, subjects).ok());
+    check_caller(services, subjects)?;
+    admit_files(services, subjects).await
+}
+
+async fn admit_files(services: &Services, subjects: &[Subject]) -> Result<()> {
+    let Err(error) = check_files(services, subjects) else { return Ok(()) };
+    let is_released = || check_files(services, subjects).ok();
+    let released = wait::until(&services.client.locks.released, is_released);
     Box::pin(tokio::time::timeout(CLOSING, released)).await.or(Err(error))
 }
 
 /// Like [`check`], at the start of a change through a handle. A later loss fails the handle itself.
 pub(crate) fn check_write(services: &Services, handle: &Handle) -> Result<()> {
-    check(services, &[subject_of(handle)])
+    check_writer(services, handle)?;
+    check_files(services, &[subject_of(handle)])
 }
 
 /// Like [`admit`], for a change through a handle.
 pub(crate) async fn admit_write(services: &Services, handle: &Handle) -> Result<()> {
     handle.check()?;
-    admit(services, &[subject_of(handle)]).await
+    check_writer(services, handle)?;
+    admit_files(services, &[subject_of(handle)]).await
 }
 
 /// Like [`admit_write`]. A mapped page has the stores of all programs, whichever handle writes it.
@@ -101,7 +133,7 @@ pub(crate) async fn admit_at(
 ) -> Result<()> {
     let WritePosition::Pages { .. } = at else { return admit_write(services, handle).await };
     let ino = handle.file.ino;
-    check(services, &[Subject::Inode(ino)])?;
+    check_files(services, &[Subject::Inode(ino)])?;
     if services.client.locks.is_closing(ino) { Err(refusal(services, ino)) } else { Ok(()) }
 }
 
@@ -136,9 +168,9 @@ pub(crate) async fn guard(
     );
     admit(&services, &subjects).await?;
     Ok(Some(Guard::new(move || {
-        match losses.iter().find(|(file, before)| file.lock().lock_losses != *before) {
+        match losses.iter().find(|(file, before)| services.files.lock_losses(file.ino) != *before) {
             Some((file, _)) => Err(refusal(&services, file.ino)),
-            None => check(&services, &subjects),
+            None => check_files(&services, &subjects),
         }
     })))
 }
@@ -174,7 +206,7 @@ fn cached_targets(
     dir: Ino,
     name: &Name,
 ) -> impl Iterator<Item = Option<Target>> {
-    let names = [name.clone()].into_iter().chain(Name::new(database_name(name)));
+    let names = [name.clone()].into_iter().chain(Name::new(sqlite::database_name(name.as_bytes())));
     names.map(move |name| services.client.metadata.name(dir, &name))
 }
 
@@ -184,20 +216,4 @@ fn refusal(services: &Services, ino: Ino) -> FsError {
         Code::Io,
         format!("a program has lost its lock on {path}, and must close the file"),
     )
-}
-
-/// The last known directory and name of a file.
-pub(crate) fn place_of(services: &Services, ino: Ino) -> Option<Place> {
-    let at_open = || services.files.find(ino)?.lock().place.clone();
-    let on_earlier_mount = || services.client.locks.earlier_place(ino);
-    services.client.metadata.last_place(ino).or_else(at_open).or_else(on_earlier_mount)
-}
-
-/// Whether these are the places of two different files of one SQLite database.
-fn is_same_database((dir, name): &Place, other: &Place) -> bool {
-    *dir == other.0 && *name != other.1 && database_name(name) == database_name(&other.1)
-}
-
-fn database_name(file: &Name) -> &[u8] {
-    sqlite::database_name(file.as_bytes())
 }

@@ -67,7 +67,7 @@ impl Content {
             None => client.table().put(key, || Vec::from_iter(names).join("\n")),
         }
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
-        known.into_iter().for_each(|entry| content.rescuer.add_conflict(entry.ino, entry.name));
+        known.into_iter().for_each(|it| content.rescuer.add_conflict(it.meta.write_error(), it));
         client.set_hooks(Arc::<Content>::clone(&content));
         Ok(content)
     }

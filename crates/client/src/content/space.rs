@@ -6,6 +6,7 @@ use crate::content::commit::Committer;
 use crate::content::services::Services;
 use crate::content::version::cache_full;
 use crate::interrupt;
+use dfs_core::loss::Reason;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
@@ -64,9 +65,9 @@ impl CacheSpace {
                     Err(e) if e.code == Code::Interrupted => return Err(e),
                     // One user's refused data must not keep the others from writing.
                     Err(e) if e.code == Code::QuotaExceeded && !committed => {
-                        let reason = format!("the cache was full, and {e}");
-                        Box::pin(self.committer.recover_and_release(&file, reason.into())).await;
-                        interrupt::wait(file.wait_until(|state| !state.moving_to_recovery)).await?;
+                        let reason = Reason::CacheFull(e.to_string());
+                        Box::pin(self.committer.recover_and_release(&file, reason)).await;
+                        interrupt::wait(file.wait_until(|state| !state.losses.is_moving())).await?;
                         committed = true;
                     }
                     // The bytes stay unsaved, and their own handles report the error.

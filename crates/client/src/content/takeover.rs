@@ -16,6 +16,7 @@ use crate::pending::replay::OwnCommits;
 use dfs_core::attr::SetAttr;
 use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::limits::LEASE_HOLD_MIN;
+use dfs_core::loss::{self, Author, Stamp};
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -66,10 +67,14 @@ impl Inherited {
             let mut state = file.lock();
             state.linkable = table.get::<()>(Kind::Linkable.of(entry.ino)).is_some();
             if table.has_loss(fh, Loss::Writes) {
-                state.losses += 1;
-                state.last_loss = state.losses;
+                state.losses.step(loss::Event::WritersStopped);
             }
+            let writer = entry.stamp().filter(|_| entry.open_flags().write);
+            writer.into_iter().for_each(|stamp| state.authors.add(stamp));
             open.entry(file.ino).or_default().push((fh, entry));
+        }
+        for (file, _) in unsaved.iter().filter(|(file, _)| file.lock().authors.oldest().is_none()) {
+            file.lock().authors.add(Stamp { author: Author::UNKNOWN, position: 0 });
         }
         let keys = |kind| table.all::<()>(kind).into_iter().map(|(key, ())| key);
         let marks = keys(Kind::StalePages).chain(keys(Kind::Version));

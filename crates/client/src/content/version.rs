@@ -13,7 +13,7 @@ use crate::content::file::manifest::Manifest;
 use crate::content::file::pages::Pages;
 use crate::content::file::table::FileTable;
 use crate::content::file::view::{View, base_size};
-use crate::content::kernel::PageCache;
+use crate::content::kernel::{PageCache, SizeGuard};
 use crate::content::remote::{ContentRequest, Remote, Update, system};
 use crate::handover::{Mark, StaleRanges};
 use crate::interrupt;
@@ -82,7 +82,7 @@ impl VersionTracker {
         let state = file.lock();
         state.machine.committable().is_none()
             && !state.machine.is_dirty()
-            && !state.moving_to_recovery
+            && !state.losses.is_moving()
     }
 
     /// Whether mapped stores may conflict with a new version. That is our own under the lease, and
@@ -107,10 +107,8 @@ impl VersionTracker {
         let (ver, size) = (manifest.ver(), manifest.size());
         self.client.session.rollbacks.saw(file.ino, ver);
         let (old_size, mark) = (view.working.size(), self.page_cache.mark_stale(file));
-        {
-            let mut state = file.lock();
-            state.shown_size = state.size_of_pages();
-        }
+        // The new size must not be reported before the invalidation is counted.
+        let _old_size = SizeGuard::new(file, u64::MAX);
         let same = view.manifest().same_as(&manifest);
         let changed = same.gaps(Range::new(0, size.max(old_size)));
         let (retention, may_have_stores) = (file.outdated.retain(), self.may_have_stores(file));

@@ -4,6 +4,7 @@ use super::{Key, Kind, Table};
 use crate::types::OpenFlags;
 use dfs_core::Ino;
 use dfs_core::access::Credentials;
+use dfs_core::loss::{Author, Stamp};
 use dfs_core::name::Name;
 use dfs_proto::{convert, v1};
 use prost::Message;
@@ -55,6 +56,12 @@ pub(crate) struct HandleEntry {
     /// Its name there; empty if unknown.
     #[prost(bytes = "vec", tag = "10")]
     pub(crate) name: Vec<u8>,
+    /// The local user who opened it.
+    #[prost(uint32, optional, tag = "20")]
+    pub(crate) local_uid: Option<u32>,
+    /// The thread that opened it; 0 if unknown.
+    #[prost(uint32, tag = "21")]
+    pub(crate) thread: u32,
 }
 
 /// Why a handle fails from now on.
@@ -64,6 +71,8 @@ pub(crate) enum Loss {
     Writes = 1,
     /// Its locks or its version are gone.
     Everything = 2,
+    /// Its opener has lost a lock on another file, so its mapped stores are refused.
+    Stores = 3,
 }
 
 fn fields(flags: &mut OpenFlags) -> [&mut bool; 9] {
@@ -97,6 +106,17 @@ impl HandleEntry {
         let (dir, name) =
             place.map(|(dir, name)| (dir.0, name.as_bytes().into())).unwrap_or_default();
         HandleEntry { dir, name, ..self }
+    }
+
+    pub(crate) fn opened_by(self, opener: Option<Stamp>) -> HandleEntry {
+        let Author { uid, thread } = opener.map_or(Author::UNKNOWN, |stamp| stamp.author);
+        HandleEntry { local_uid: uid, thread, ..self }
+    }
+
+    /// The stamp of the open, as a successor counts it.
+    pub(crate) fn stamp(&self) -> Option<Stamp> {
+        let author = Author { uid: Some(self.local_uid?), thread: self.thread };
+        Some(Stamp { author, position: 0 })
     }
 
     pub(crate) fn creds(&self) -> Credentials {
@@ -141,7 +161,7 @@ impl Table {
     pub(crate) fn remove_file(&self, fh: u64) {
         self.remove(Kind::File.of(fh));
         self.remove_later(Kind::Base.of(fh));
-        for loss in [Loss::Writes, Loss::Everything] {
+        for loss in [Loss::Writes, Loss::Everything, Loss::Stores] {
             self.remove_later(Key(Kind::Lost, fh, loss as u64));
         }
     }

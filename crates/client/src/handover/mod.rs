@@ -86,6 +86,8 @@ pub enum Kind {
     RefusedPage = 33,
     /// Present if the kernel does not check permissions.
     ChecksPermissions = 34,
+    /// By inode and owner: the program that relies on exclusive locks.
+    Hold = 45,
     /// By inode: the ID of a lock right, until the server has confirmed its return.
     LockRight = 50,
 }

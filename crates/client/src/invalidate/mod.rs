@@ -6,7 +6,7 @@
 
 mod moved;
 
-use crate::client::{BoxFuture, Client};
+use crate::client::{BoxFuture, Client, lock_holders};
 use crate::kernel::StaleEntry;
 use crate::locks::rights;
 use crate::metadata::{Key, ReleasedPromises, Stale};
@@ -125,10 +125,15 @@ impl Events for Client {
 
     fn lost(&self, lost: v1::Lost) {
         if let Some(v1::lost::What::Locks(_)) = lost.what {
-            if !rights::lose(self, Ino(lost.ino)) {
+            let (ino, has_locks) = (Ino(lost.ino), rights::lose(self, Ino(lost.ino)));
+            if has_locks {
+                self.locks.forget(ino);
+            }
+            // Even under an idle right, a lock may have left work that is still unconfirmed.
+            lock_holders::lost(self, |hold| hold.ino == ino);
+            if !has_locks {
                 return;
             }
-            self.locks.forget(Ino(lost.ino));
         }
         if let Some(hooks) = self.hooks() {
             hooks.lost(lost);
@@ -192,6 +197,7 @@ impl Events for Client {
         self.pending.creates.drop_reserved();
         self.metadata.forget_releases();
         let lost = self.locks.forget_all();
+        lock_holders::lost(self, |_| true);
         let Some(hooks) = self.hooks() else { return };
         for ino in lost {
             hooks.lost(v1::Lost { ino: ino.0, what: Some(v1::lost::What::Locks(true)) });

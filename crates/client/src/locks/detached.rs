@@ -1,7 +1,8 @@
-//! Finds the files that processes still have open or mapped on detached mounts (proc(5)).
+//! Finds the processes that have a file open or mapped, also on a detached mount (proc(5)).
 
 use crate::clock::since_boot;
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use dfs_core::loss::{Descriptor, Process};
+use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags, statx};
 use std::collections::HashSet;
 use std::fmt::Display;
 use std::fs;
@@ -17,7 +18,7 @@ const TICK_MS: u64 = 10;
 pub(super) type FileId = (String, u64);
 
 /// The IDs of all processes.
-pub(super) fn processes() -> impl Iterator<Item = u32> {
+pub(crate) fn processes() -> impl Iterator<Item = u32> {
     numbers_in("/proc".to_owned())
 }
 
@@ -48,16 +49,71 @@ pub(super) fn files_of(pid: u32) -> Option<HashSet<FileId>> {
     let (attached, devices) = (column(&table, MOUNT_ID), column(&table, DEVICE));
     let inspect = |fd| {
         let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;
-        if attached.contains(info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim()) {
+        if attached.contains(field(&info, "mnt_id:")?) {
             return None;
         }
-        // With this flag, the kernel needs no daemon.
-        let path = format!("/proc/{pid}/fd/{fd}");
-        let file = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
-        Some((format!("{}:{}", file.stx_dev_major, file.stx_dev_minor), file.stx_ino))
+        open_file(pid, fd)
     };
     let mapped = maps.lines().filter_map(mapped_file).filter(|it| !devices.contains(&*it.0));
     Some(numbers_in(format!("/proc/{pid}/fd")).filter_map(inspect).chain(mapped).collect())
+}
+
+/// The process of a thread; `None` if that has exited, or is closing its files to do so.
+pub(crate) fn process_of(thread: u32) -> Option<Process> {
+    // Unlike `stat`, this file can be read while the process waits for this mount in execve(2).
+    let status = read(Some(thread).filter(|id| *id != 0)?, "status")?;
+    let number = |key| field(&status, key)?.parse::<u32>().ok();
+    // The main thread may exit before the others.
+    if number("FDSize:") == Some(0) && number("Threads:") <= Some(1) {
+        return None;
+    }
+    Some(Process { id: number("Tgid:")?, parent: number("PPid:")? })
+}
+
+/// How a process has an inode open, on the mount with this device number if that is known.
+pub(crate) fn descriptor(pid: u32, device: Option<&str>, ino: u64) -> Descriptor {
+    let mut found = Descriptor::None;
+    if fs::read_dir(format!("/proc/{pid}/fd")).is_err() {
+        return Descriptor::Hidden;
+    }
+    for fd in numbers_in(format!("/proc/{pid}/fd")) {
+        let info = match fs::read_to_string(format!("/proc/{pid}/fdinfo/{fd}")) {
+            Ok(info) => info,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            Err(_) => return Descriptor::Hidden,
+        };
+        // Since Linux 5.14, this avoids a call to the file systems of the other files.
+        let may_match = field(&info, "ino:").is_none_or(|number| number.parse() == Ok(ino));
+        if may_match && open_file(pid, fd).is_some_and(|file| is_file(&file, device, ino)) {
+            let flags = field(&info, "flags:").and_then(|it| u32::from_str_radix(it, 8).ok());
+            if flags.is_some_and(|flags| flags & OFlags::CLOEXEC.bits() == 0) {
+                return Descriptor::Inheritable;
+            }
+            found = Descriptor::Private;
+        }
+    }
+    found
+}
+
+/// Whether a process has that inode mapped.
+pub(crate) fn maps(pid: u32, device: Option<&str>, ino: u64) -> bool {
+    let maps = read(pid, "maps").unwrap_or_default();
+    maps.lines().filter_map(mapped_file).any(|file| is_file(&file, device, ino))
+}
+
+fn is_file(file: &FileId, device: Option<&str>, ino: u64) -> bool {
+    file.1 == ino && device.is_none_or(|device| file.0 == device)
+}
+
+fn open_file(pid: u32, fd: u32) -> Option<FileId> {
+    // With this flag, the kernel needs no daemon.
+    let path = format!("/proc/{pid}/fd/{fd}");
+    let file = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+    Some((format!("{}:{}", file.stx_dev_major, file.stx_dev_minor), file.stx_ino))
+}
+
+fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    Some(text.lines().find_map(|line| line.strip_prefix(key))?.trim())
 }
 
 fn read(process: impl Display, name: &str) -> Option<String> {
@@ -84,6 +140,21 @@ fn numbers_in(directory: String) -> impl Iterator<Item = u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn thread_belongs_to_its_process_and_descriptors_show_their_inheritance() {
+        use std::os::unix::fs::MetadataExt;
+        let (pid, file) = (std::process::id(), tempfile::tempfile().unwrap());
+        let link = fs::read_link("/proc/thread-self").unwrap();
+        let thread = link.file_name().unwrap().to_str().unwrap().parse().unwrap();
+        let parent = std::os::unix::process::parent_id();
+        assert_eq!((process_of(thread), process_of(0)), (Some(Process { id: pid, parent }), None));
+        let ino = file.metadata().unwrap().ino();
+        assert_eq!(descriptor(pid, None, ino), Descriptor::Private);
+        assert_eq!(descriptor(pid, Some("0:0"), ino), Descriptor::None);
+        let _inheritable = rustix::io::dup(&file).unwrap();
+        assert_eq!(descriptor(pid, None, ino), Descriptor::Inheritable);
+    }
 
     #[test]
     fn process_that_started_later_is_not_the_recorded_one() {

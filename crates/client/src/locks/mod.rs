@@ -2,8 +2,9 @@
 //!
 //! The server grants the locks, or [`rights`] does. This module tracks them, split as in fcntl(2).
 
-mod detached;
+pub(crate) mod detached;
 mod record;
+mod reliance;
 pub(crate) mod rights;
 
 use crate::handover::{self, Key, Loss, Table};

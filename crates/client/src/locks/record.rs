@@ -149,6 +149,11 @@ impl Record {
         self.earlier.iter().map(|it| &it.entry)
     }
 
+    /// The same, each with the device number of its mount.
+    pub(super) fn earlier_with_devices(&self) -> impl Iterator<Item = (&Entry, &str)> {
+        self.earlier.iter().map(|it| (&it.entry, it.device.as_str()))
+    }
+
     /// Drops those on an inode if no process relies on them any more.
     pub(super) fn revalidate(&mut self, ino: Ino) {
         if self.earlier().any(|it| it.lock.ino == ino.0) {

@@ -10,12 +10,13 @@
 mod tests;
 
 use super::journal::{Record, Slot};
-use super::queue::fences::{Origin, current_request};
+use super::queue::fences::{Origin, current_request, current_stamp};
 use super::queue::{Place, Queue, SendOptions};
 use crate::handover::Outcome;
 use dfs_core::access::Credentials;
-use dfs_core::attr::{NewMode, SetAttr};
+use dfs_core::attr::{NewMode, SetAttr, SetTime};
 use dfs_core::change_queue::{Change, ChangeKind, Stage};
+use dfs_core::loss::Stamp;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Code, Fence, FsError, Ino};
@@ -59,6 +60,9 @@ pub(crate) struct PendingCreate {
     pub(crate) is_exclusive: bool,
     /// The position of the queue at its creation.
     pub(crate) position: u64,
+    pub(crate) stamp: Option<Stamp>,
+    /// It is in the directory of an exclusive lock, or below.
+    pub(crate) is_under_lock: bool,
     /// The kernel's request that has made it, or 0.
     request: u64,
     /// A request has carried it.
@@ -67,6 +71,8 @@ pub(crate) struct PendingCreate {
     slot: Arc<Mutex<Option<Slot>>>,
     /// Mode and owner changes since the create.
     changed: Mutex<SetAttr>,
+    /// The `mtime` of the data in its latest request.
+    data_mtime: Mutex<Option<SetTime>>,
     /// Held while the create is sent. True once it is confirmed or abandoned.
     is_done: Arc<tokio::sync::Mutex<bool>>,
 }
@@ -92,10 +98,13 @@ impl PendingCreate {
             created,
             is_exclusive,
             position,
+            stamp: current_stamp(),
+            is_under_lock: false,
             request: current_request(),
             was_sent,
             slot,
             changed,
+            data_mtime: Mutex::default(),
             is_done,
         }
     }
@@ -107,6 +116,11 @@ impl PendingCreate {
     /// Mode and owner changes since the create, which are sent with it.
     fn changed(&self) -> SetAttr {
         *self.changed.lock()
+    }
+
+    /// Whether its latest request has all the data up to a write at `written_at`.
+    pub(crate) fn carries_write(&self, written_at: Timestamp) -> bool {
+        *self.data_mtime.lock() == Some(SetTime::To(written_at))
     }
 
     /// A commit that carries only the create.
@@ -127,6 +141,8 @@ impl PendingCreate {
     /// the file's last change, if any.
     pub(crate) fn attach_to(&self, request: &mut v1::CommitReq, changed_at: Option<Timestamp>) {
         let changed = self.changed();
+        let data_set = request.set.filter(|_| !request.attrs_only && !request.is_partial);
+        *self.data_mtime.lock() = convert::set_attr_from(data_set).ok().and_then(|set| set.mtime);
         let set = request.set.get_or_insert_default();
         (set.mode, set.uid, set.gid) = (changed.mode, changed.uid, changed.gid);
         request.create = Some(Box::new(v1::NewFile {
@@ -281,7 +297,7 @@ impl Creates {
     /// Journals a create for the next daemon. Returns whether it did.
     fn record(&self, file: &PendingCreate) -> bool {
         let mut record = Record::of_create(file.create_request()).for_kernel(file.request, false);
-        record.position = file.position;
+        (record.position, record.is_under_lock) = (file.position, file.is_under_lock);
         let record = if file.is_exclusive { record.exclusive(file.creds.uid) } else { record };
         self.queue.journal.write(&mut file.slot.lock(), record)
     }

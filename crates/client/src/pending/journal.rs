@@ -12,6 +12,7 @@
 
 use crate::cache::Cache;
 use dfs_core::change_queue::{Change, ChangeKind};
+use dfs_core::loss::Hold;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1::{CommitReq, OneCall, one_call};
@@ -31,7 +32,7 @@ const SLOTS_MAX: usize = 1024;
 const KINDS: [ChangeKind; 3] =
     [ChangeKind::Update, ChangeKind::ExclusiveCreate, ChangeKind::Removal];
 
-/// A request that may have been sent, a deferred create, or the fence of a user.
+/// A request that may have been sent, a deferred create, the fence of a user, or a hold.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Record {
     /// The request. One that may have been sent has its session and operation ID.
@@ -72,6 +73,54 @@ pub(crate) struct Record {
     /// That request waits for the reply, so only a successor on the same mount repeats it.
     #[prost(bool, tag = "14")]
     pub(crate) is_awaited: bool,
+    /// It changes something in the directory of an exclusive lock, or below.
+    #[prost(bool, tag = "20")]
+    pub(crate) is_under_lock: bool,
+    /// Release 0.1.1 reads such a record as the fence of `uid`.
+    #[prost(message, optional, tag = "21")]
+    pub(crate) hold: Option<HoldEntry>,
+}
+
+/// A [`Hold`], for the next daemon.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct HoldEntry {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ino: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) owner: u64,
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) dir: Option<u64>,
+    #[prost(uint32, optional, tag = "4")]
+    pub(crate) uid: Option<u32>,
+    #[prost(uint32, tag = "5")]
+    pub(crate) taker: u32,
+    #[prost(uint32, optional, tag = "6")]
+    pub(crate) opener: Option<u32>,
+    /// The user as the server knows it.
+    #[prost(uint32, tag = "7")]
+    pub(crate) user: u32,
+    /// The last known path of the file.
+    #[prost(bytes = "vec", tag = "8")]
+    pub(crate) path: Vec<u8>,
+    /// The start of the name server that has granted the lock.
+    #[prost(uint32, tag = "9")]
+    pub(crate) leader_epoch: u32,
+    /// The session's latest lapse at the grant.
+    #[prost(uint64, tag = "10")]
+    pub(crate) last_lapse: u64,
+    #[prost(bool, tag = "11")]
+    pub(crate) is_lost: bool,
+}
+
+impl HoldEntry {
+    pub(super) fn key(&self) -> (Ino, u64) {
+        (Ino(self.ino), self.owner)
+    }
+
+    pub(super) fn hold(&self) -> Hold {
+        let HoldEntry { ino, owner, dir, uid, taker, opener, .. } = *self;
+        Hold { ino: Ino(ino), owner, dir: dir.map(Ino), uid, taker, opener, ..Hold::default() }
+    }
 }
 
 impl Record {
@@ -99,6 +148,10 @@ impl Record {
     /// The record of a user who has lost an exclusive creation.
     pub(crate) fn of_fence(uid: u32) -> Record {
         Record { uid, ..Record::default() }
+    }
+
+    pub(super) fn of_hold(hold: HoldEntry) -> Record {
+        Record { uid: hold.user, hold: Some(hold), ..Record::default() }
     }
 
     /// The same record, for a request of the kernel.
@@ -186,8 +239,12 @@ impl Journal {
     /// Whether the server cannot have executed a deferred create that is left after the replay. That
     /// is unknown after a reboot, in a copied cache, and for those of release aa3fa6a.
     pub(crate) fn is_unsent(&self, create: &Record) -> bool {
-        create.position != 0
-            && self.0.lock().as_ref().is_some_and(|open| open.origin == create.origin)
+        create.position != 0 && self.is_own(create)
+    }
+
+    /// Whether a record is from this boot and this very file.
+    pub(super) fn is_own(&self, record: &Record) -> bool {
+        self.0.lock().as_ref().is_some_and(|open| open.origin == record.origin)
     }
 
     /// Sets the file system and the session's verifier for the records that follow.

@@ -11,6 +11,7 @@
 //! | [`creates`] | deferred creates |
 //! | [`queue`] | the changes in flight: their order, and those that a refusal cancels |
 //! | [`queue::fences`] | past refusals, for changes that reach the queue later |
+//! | [`holders`] | the programs whose changes rely on exclusive locks |
 //! | [`journal`] | all of these on disk; [`replay`] completes them after a crash |
 //! | [`unflushed`] | acknowledged changes that may not survive a power loss of the server |
 //!
@@ -18,6 +19,7 @@
 
 pub(crate) mod compat;
 pub(crate) mod creates;
+pub(crate) mod holders;
 pub(crate) mod journal;
 pub(crate) mod queue;
 pub(crate) mod replay;
@@ -34,6 +36,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// All state about changes that the server has not confirmed or flushed.
 pub(crate) struct Pending {
     pub(crate) creates: creates::Creates,
+    pub(crate) holders: holders::Holders,
     pub(crate) queue: Arc<queue::Queue>,
     /// The errors of undone changes, for the next `fsync`.
     refusals: Mutex<Refusals>,
@@ -53,6 +56,7 @@ impl Pending {
         let queue = Arc::new(queue::Queue::new(table));
         Pending {
             creates: creates::Creates::new(&queue),
+            holders: holders::Holders::new(&queue),
             queue,
             refusals: Mutex::new(refusals),
             unflushed: unflushed::Unflushed::default(),

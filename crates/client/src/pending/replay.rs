@@ -6,7 +6,8 @@
 //! successor that continues the session also records their outcomes for the kernel's requests.
 
 use super::Pending;
-use super::journal::{Journal, Record, Slot};
+use super::holders::stopped;
+use super::journal::{HoldEntry, Journal, Record, Slot};
 use super::queue::cancellation;
 use crate::cache::Cache;
 use crate::config::Config;
@@ -17,10 +18,10 @@ use dfs_core::change_queue::Change;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::{content_of_commit, refusal_of_change, session_of_change};
-use dfs_proto::v1::{CommitRep, one_answer, one_call};
+use dfs_proto::v1::{CommitRep, lost, one_answer, one_call};
 use dfs_proto::{convert, status};
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -72,8 +73,17 @@ pub(crate) async fn run(
     successor: Option<Successor<'_>>,
 ) -> Result<Replayed> {
     let journal = Journal::default();
+    let (holds, changes): (Vec<_>, Vec<_>) =
+        journal.open(cache)?.into_iter().partition(|(_, record)| record.hold.is_some());
+    let has_work = changes.iter().any(|(_, record)| record.is_under_lock);
+    let stopped_users = match successor {
+        None if !holds.is_empty() && (has_work || !cache.unsaved()?.is_empty()) => {
+            Box::pin(settle_holds(config, cache, &journal, holds)).await?
+        }
+        _ => BTreeSet::new(),
+    };
     let (mut requests, creates): (Vec<_>, Vec<_>) =
-        journal.open(cache)?.into_iter().partition(|(_, record)| record.number != 0);
+        changes.into_iter().partition(|(_, record)| record.number != 0);
     match successor {
         Some(Successor { session, .. }) => creates.iter().for_each(|(_, record)| {
             let outcome = record.create().map(|commit| Outcome::Done(Ino(commit.ino)));
@@ -87,10 +97,8 @@ pub(crate) async fn run(
     let mut sender = Sender {
         config,
         successor,
-        mount: MountId {
-            uuid: cache.uuid(),
-            verifier: first.verifier[..].try_into().unwrap_or_default(),
-        },
+        stopped_users,
+        mount: mount_of(cache, first),
         file_system: first.file_system,
         channels: Channels::new(&config.server)?,
         session: None,
@@ -116,6 +124,49 @@ pub(crate) async fn run(
     Ok(sender.replayed)
 }
 
+fn mount_of(cache: &Cache, record: &Record) -> MountId {
+    MountId { uuid: cache.uuid(), verifier: record.verifier[..].try_into().unwrap_or_default() }
+}
+
+/// Marks the earlier mount's holds whose locks another client may have had since. Returns the users
+/// who have lost one.
+async fn settle_holds(
+    config: &Config,
+    cache: &Cache,
+    journal: &Journal,
+    holds: Vec<(Slot, Record)>,
+) -> Result<BTreeSet<u32>> {
+    // The session of a copied cache may belong to a running daemon.
+    let undecided = holds.iter().filter(|(_, record)| journal.is_own(record));
+    let undecided = undecided.filter_map(|(_, it)| Some((it, it.hold.as_ref()?)));
+    let oldest = undecided.filter(|(_, hold)| !hold.is_lost).min_by_key(|(_, it)| it.last_lapse);
+    let mut attached = None;
+    if let Some((record, hold)) = oldest
+        && let Some(session) = resume(config, &mount_of(cache, record), record.file_system).await?
+    {
+        attached = Some(session.losses(config, hold.last_lapse).await?);
+    }
+    let is_kept = |hold: &HoldEntry| {
+        attached.as_ref().is_some_and(|it| {
+            let mut lost = it.lost.iter().filter(|lost| lost.ino == hold.ino);
+            // A restarted server knows no lock that was not reclaimed.
+            it.leader_epoch == hold.leader_epoch
+                && !lost.any(|lost| matches!(lost.what, Some(lost::What::Locks(_))))
+        })
+    };
+    let mut users = BTreeSet::new();
+    for (slot, record) in holds {
+        let Some(hold) = record.hold.filter(|hold| hold.is_lost || !is_kept(hold)) else {
+            continue;
+        };
+        users.insert(hold.user);
+        if !journal.write(&mut Some(slot), Record::of_hold(HoldEntry { is_lost: true, ..hold })) {
+            return Err(FsError::new(Code::NoSpace, "cannot write to the operation journal"));
+        }
+    }
+    Ok(users)
+}
+
 /// Updates the record of a deferred create whose request was repeated.
 fn settle_create(journal: &Journal, slot: Slot, mut create: Record, refusal: Option<&FsError>) {
     let mut slot = Some(slot);
@@ -136,6 +187,8 @@ fn settle_create(journal: &Journal, slot: Slot, mut create: Record, refusal: Opt
 struct Sender<'a> {
     config: &'a Config,
     successor: Option<Successor<'a>>,
+    /// The users who have lost a lock with an earlier mount.
+    stopped_users: BTreeSet<u32>,
     mount: MountId,
     file_system: u64,
     channels: Channels,
@@ -154,6 +207,7 @@ impl Sender<'_> {
             let cause = undone.find(|(other, error)| change.is_cancelled_by(other, error.code));
             let reply = match (cause, record.request()) {
                 (Some((_, cause)), _) => Err(cancellation(cause)),
+                _ if self.is_stopped(record) => Err(stopped("a file of the previous daemon")),
                 (None, Some(request)) => self.send(request.clone()).await?,
                 (None, None) => Err(FsError::new(Code::NotSupported, "unknown type of request")),
             };
@@ -175,6 +229,14 @@ impl Sender<'_> {
         let count = requests.len() - self.replayed.undone.len();
         tracing::info!(count, "completed changes of the previous daemon");
         Ok(refusals)
+    }
+
+    /// Whether a request may rely on a lost lock. A probe changes nothing.
+    fn is_stopped(&self, record: &Record) -> bool {
+        let uid = record.change().uid;
+        let has_lost = self.stopped_users.contains(&uid)
+            || self.successor.is_some_and(|it| it.pending.holders.has_stopped(uid));
+        has_lost && record.is_under_lock && !record.is_probe()
     }
 
     async fn renew(&mut self) -> Result<()> {

@@ -7,10 +7,33 @@ use crate::interrupt;
 use crate::session::Identity;
 use crate::transport::jitter;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::v1::Caller;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const RPC_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
+
+/// What `Fenced` means in the reply to an attempt.
+#[derive(Clone, Copy)]
+pub(super) enum Guarding {
+    /// The server refuses the change.
+    None,
+    /// A lapse has overtaken the attempt, so the change is checked and sent again.
+    Always,
+    /// Either, depending on whether the session has lapsed after this lapse.
+    After(u64),
+}
+
+impl Guarding {
+    /// `checked` is sent in place of `caller`, if there is one.
+    pub(super) fn of(caller: &Caller, checked: Option<&Caller>) -> Guarding {
+        match checked {
+            _ if caller.guarded => Guarding::Always,
+            Some(checked) => Guarding::After(checked.last_lapse),
+            None => Guarding::None,
+        }
+    }
+}
 
 /// The attempts at one call: when to make the next one, and when to give up.
 pub(super) struct Attempts<'a> {
@@ -39,6 +62,21 @@ impl<'a> Attempts<'a> {
             self.rpc.metrics.repeats.inc();
         }
         Ok(self.rpc.session.identity())
+    }
+
+    /// Like [`again`](Self::again), for a refusal by the server.
+    pub(super) async fn refused(&mut self, sid: u64, error: FsError, how: Guarding) -> Result<()> {
+        let is_overtaken = match how {
+            _ if error.code != Code::Fenced => false,
+            Guarding::None => false,
+            Guarding::Always => true,
+            Guarding::After(lapse) => {
+                // The gate opens only when the client knows of the lapse.
+                interrupt::wait(self.rpc.session.gate_until(self.deadline)).await??;
+                self.rpc.session.last_lapse() != lapse
+            }
+        };
+        self.again(sid, if is_overtaken { Code::Retry(Duration::ZERO).into() } else { error }).await
     }
 
     /// An attempt in session `sid` failed. Returns when the next one is due, or fails for good

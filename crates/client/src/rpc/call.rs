@@ -1,7 +1,7 @@
 //! A unary call with its retries.
 
 use super::Rpc;
-use super::attempts::Attempts;
+use super::attempts::{Attempts, Guarding};
 use crate::config::RetryPolicy;
 use crate::handover::Outcome;
 use crate::interrupt;
@@ -84,6 +84,8 @@ impl Rpc {
         let mut attempts = Attempts::new(self);
         // Whether an attempt may have taken effect without a reply.
         let mut doubtful = false;
+        // Its guard delays the report of the file's close until this call has ended.
+        let mut writer = None;
         loop {
             let identity = attempts.ready().await?;
             if Q::MUTATES && op.as_ref().is_none_or(|op| op.sid != identity.sid) {
@@ -94,14 +96,19 @@ impl Rpc {
                 *op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
             let mut caller = self.caller(identity, op.as_ref(), creds);
+            if let Some(op) = op {
+                let mark = || self.session.outbox.writers.mark(&request, op.id);
+                caller.writer = writer.get_or_insert_with(mark).0.clone();
+            }
             let lapse = self.session.last_lapse();
-            place.map_or(Ok(()), |place| place.state_precondition(&mut caller, lapse))?;
-            let is_guarded = caller.guarded;
+            let checked = place.map_or(Ok(None), |it| it.state_precondition(&mut caller, lapse))?;
+            let guarding = Guarding::of(&caller, checked.as_ref());
             request.set_caller(caller);
             self.stamp(&mut request);
             self.count(&request)?;
             let begun = Instant::now();
             let is_recorded = place.is_none_or(|place| place.record(|| request.packed()));
+            checked.into_iter().for_each(|caller| request.set_caller(caller));
             let ahead = match direct.take().filter(|_| is_recorded) {
                 Some((place, sent)) => self.send_direct(&request, place, &sent).await,
                 None => None,
@@ -130,10 +137,7 @@ impl Rpc {
                         self.set_answering(true);
                         return Ok(reply);
                     }
-                    Err(refusal) if is_guarded && refusal.code == Code::Fenced => {
-                        attempts.again(identity.sid, Code::Retry(Duration::ZERO).into()).await?
-                    }
-                    Err(refusal) => attempts.again(identity.sid, refusal).await?,
+                    Err(refusal) => attempts.refused(identity.sid, refusal, guarding).await?,
                 },
                 Err(failure) => {
                     doubtful = true;

@@ -29,6 +29,11 @@ impl Session {
         self.state().attached.dependent_calls
     }
 
+    /// The start of the name server to which the session was last attached.
+    pub(crate) fn leader_epoch(&self) -> u32 {
+        self.state().leader_epoch
+    }
+
     /// The session's latest lapse, as the server counts it.
     pub(crate) fn last_lapse(&self) -> u64 {
         self.state().attached.last_lapse

@@ -1,5 +1,5 @@
-//! Resumes the session of a killed daemon: briefly and without a control stream, or for good on a
-//! mount that outlives its daemon.
+//! Resumes the session of a killed daemon: briefly, or for good on a mount that outlives its
+//! daemon.
 
 use super::control::close_session;
 use super::establish::{self, SessionGrant};
@@ -9,10 +9,12 @@ use crate::config::Config;
 use crate::handover::Kind;
 use crate::transport::session_client;
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
-use dfs_proto::{convert, v1};
+use dfs_core::{Code, FsError, Ino, Result, negotiate};
+use dfs_proto::call::Reply;
+use dfs_proto::{convert, status, v1};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_stream::StreamExt;
 
 /// The pause before the server is tried again.
 const RETRY: Duration = Duration::from_millis(100);
@@ -22,7 +24,28 @@ const RETRY_REFUSED: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResumedSession {
     pub(crate) sid: u64,
+    epoch: u64,
     pub(crate) server_time: Timestamp,
+}
+
+impl ResumedSession {
+    /// Attaches just long enough to learn what the session has lost since `last_lapse`.
+    pub(crate) async fn losses(&self, config: &Config, last_lapse: u64) -> Result<v1::Attached> {
+        let mut features = establish::features();
+        features.retain(|feature| !config.multiuser || feature != negotiate::ACCOUNT);
+        let (sid, epoch) = (self.sid, self.epoch);
+        let attach = v1::Attach { sid, epoch, features, last_lapse, ..v1::Attach::default() };
+        let first = v1::FromClient { kind: Some(v1::from_client::Kind::Attach(attach)) };
+        let outgoing = tokio_stream::once(first).chain(tokio_stream::pending());
+        let opened = session_client(&config.server)?.control(outgoing).await;
+        let mut incoming = opened.map_err(|s| status::to_error(&s))?.into_inner();
+        match incoming.message().await.map_err(|s| status::to_error(&s))?.and_then(|it| it.kind) {
+            Some(v1::from_server::Kind::Attached(attached)) => attached.into_result(),
+            other => {
+                Err(FsError::new(Code::Unavailable, format!("attach answered with {other:?}")))
+            }
+        }
+    }
 }
 
 impl Session {
@@ -38,7 +61,8 @@ impl Session {
     /// Waits for a valid lease, and describes the session.
     pub(crate) async fn when_live(&self) -> Result<ResumedSession> {
         self.gate_until(None).await?;
-        Ok(ResumedSession { sid: self.identity().sid, server_time: self.server_time() })
+        let Identity { sid, epoch } = self.identity();
+        Ok(ResumedSession { sid, epoch, server_time: self.server_time() })
     }
 
     /// The session of a killed daemon, without a request. It needs
@@ -194,5 +218,5 @@ pub(crate) async fn resume(
         let _ = session_client(&config.server)?.reclaim_done(done).await;
     }
     let server_time = super::time_of(SystemClock.steady_nanos(), granted.wall_offset_nanos);
-    Ok(granted.is_resumed.then_some(ResumedSession { sid, server_time }))
+    Ok(granted.is_resumed.then_some(ResumedSession { sid, epoch, server_time }))
 }

@@ -70,7 +70,8 @@ impl Rollbacks {
     /// Registers a handle. That of an earlier daemon continues from its entry in the table.
     pub(crate) fn add(&self, ino: Ino, fh: u64, flags: OpenFlags, table: &Table) -> Base {
         let version = table.get(Kind::Base.of(fh)).unwrap_or(0);
-        let has_lost_locks = table.has_loss(fh, Loss::Everything);
+        let has_lost_locks =
+            table.has_loss(fh, Loss::Everything) || table.has_loss(fh, Loss::Stores);
         let writer = Writer { version, can_map: flags.read, has_lost_locks, table: table.clone() };
         self.0.lock().writers.insert((ino, fh), writer);
         Base { all: self.clone(), key: (ino, fh) }
@@ -125,6 +126,11 @@ impl Base {
         let (state, ino) = (self.all.0.lock(), self.key.0);
         let mut writers = state.writers.range((ino, 0)..=(ino, u64::MAX));
         writers.try_for_each(|(_, writer)| writer.check_pages(ino))
+    }
+
+    /// Records that the stores through this handle may rely on a lost lock.
+    pub(crate) fn refuse_stores(&self) {
+        self.all.0.lock().writers.entry(self.key).and_modify(|it| it.has_lost_locks = true);
     }
 
     /// Whether the kernel's pages may have stores that rely on a lost version or lock.

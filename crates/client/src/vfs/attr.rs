@@ -1,6 +1,7 @@
 //! Reading and changing attributes.
 
 use super::{Entry, Vfs};
+use crate::client::lock_holders;
 use crate::metadata::{AttrChange, Xattrs};
 use crate::pending::queue::Guard;
 use dfs_core::access::{self, Acl, Credentials};
@@ -61,6 +62,7 @@ impl Vfs {
             return self.getattr(ino, fh).await;
         }
         self.writable()?;
+        lock_holders::check(&self.client, &[ino])?;
         // A later commit of buffered writes would change the times and the set-ID bits again.
         self.content.tokens.flush_inode(ino).await?;
         if set.size.is_some() && fh.is_none() {
@@ -83,12 +85,16 @@ impl Vfs {
         if let Some(attr) = self.stage(creds, ino, &set).await? {
             return Ok(self.client.entry(attr));
         }
-        if set.mtime.is_some() {
-            // The commit of earlier writes would overwrite the new time.
+        // The commit of earlier writes would overwrite the new time, unless it precedes the change.
+        let follows_commit = self.client.pending.creates.has(ino) && self.content.is_work_sent(ino);
+        if set.mtime.is_some() && !follows_commit {
             self.content.save(ino).await?;
         }
         if self.change_early(creds, ino, &set).await? {
             return Ok(self.client.entry(self.client.attr(ino).await?));
+        }
+        if set.mtime.is_some() && follows_commit {
+            self.content.save(ino).await?;
         }
         let attr = self.set_at_server(creds, ino, fh, &set, None).await?;
         if set.uid.or(set.gid).is_some() && self.client.metadata.has_owner_quotas.load(SeqCst) {

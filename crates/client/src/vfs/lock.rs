@@ -7,7 +7,7 @@
 
 use super::unlocks;
 use super::{RecordLock, Vfs};
-use crate::content::lost_locks;
+use crate::content::{lock_holders, lost_locks};
 use crate::locks::range_of;
 use crate::locks::rights::{self, Request};
 use dfs_core::access::Credentials;
@@ -36,11 +36,13 @@ impl Vfs {
     /// Counts the exclusive locks that detached mounts have recorded in `directory` as lost, and
     /// records this mount's there. `device` is its number, as `major:minor`.
     pub fn inherit_lost_locks(&self, directory: &Path, device: &str) -> io::Result<()> {
+        self.client.pending.holders.device.get_or_init(|| device.to_owned());
         self.client.locks.open_record(directory, device, self.client.session.file_system())
     }
 
     fn record_locks(&self, ino: Ino, owner: u64) {
         self.client.locks.record(ino, owner, lost_locks::place_of(&self.content.services, ino));
+        lock_holders::changed(&self.content.services, ino, owner);
     }
 
     /// Fails with `Io` if locks of this file were lost since `fh` was opened: what they protected
@@ -50,12 +52,13 @@ impl Vfs {
     }
 
     /// Records that a lock was granted through `fh`. Under an exclusive one, it can write although
-    /// another handle of the file still relies on a lost lock.
+    /// another handle of the file still relies on a lost lock, and the caller is its holder.
     pub fn locked_through(&self, fh: u64, lock: &RecordLock) {
         if lock.exclusive
             && let Ok(handle) = self.content.services.files.handles.get(fh)
         {
             *handle.lock_owner.lock() = Some(lock.owner);
+            lock_holders::granted(&self.content.services, &handle, lock);
         }
     }
 

@@ -5,7 +5,7 @@
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
 use crate::content::lost_locks::{self, Subject};
 use crate::content::tokens::{self, TokenFile, Write};
-use crate::content::{Handle as Anchor, WritePosition};
+use crate::content::{Handle as Anchor, WritePosition, lock_holders};
 use crate::handover::Table;
 use crate::metadata::Xattrs;
 use crate::pending::queue::Guard;
@@ -180,7 +180,7 @@ impl Vfs {
         options.write_back &= self.content.services.files.journal(ino).is_none();
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let handle = Handle::new(ino, creds.clone(), flags, options, file, self.client.table());
-        self.strict.open.write().insert(opened.fh, Arc::new(handle));
+        self.add_strict(opened.fh, handle);
         self.client.table().set_strict(opened.fh, flags);
         let truncate = async || {
             // The handle notices only the locks that are lost from now on.
@@ -207,6 +207,13 @@ impl Vfs {
         file.record_pages();
         self.content.services.files.register_writer(fh, flags, 0);
         let handle = Handle::new(ino, creds, flags, options, file, self.client.table());
+        self.add_strict(fh, handle);
+    }
+
+    fn add_strict(&self, fh: u64, handle: Handle) {
+        if handle.flags.write {
+            self.client.session.outbox.writers.open(handle.ino);
+        }
         self.strict.open.write().insert(fh, Arc::new(handle));
     }
 
@@ -215,6 +222,9 @@ impl Vfs {
         let handle = self.strict.open.write().remove(&fh);
         if let Some(handle) = handle {
             self.content.tokens.close(&handle.file);
+            if handle.flags.write {
+                self.client.session.outbox.writers.close(handle.ino);
+            }
         }
     }
 
@@ -273,6 +283,7 @@ impl Vfs {
         let Handle { creds, flags, options, .. } = &*handle;
         let (off, mapped) = (at.offset().unwrap_or(0), matches!(at, WritePosition::Pages { .. }));
         let (own, anchor) = (Arc::clone(&handle), self.anchor(fh).ok()?);
+        let services = Arc::clone(&self.content.services);
         let write = Write {
             creds,
             at: at.offset(),
@@ -283,7 +294,8 @@ impl Vfs {
             durable: flags.sync,
             no_holes: options.no_holes,
             guard: &Guard::new(move || {
-                own.check_losses().and(anchor.check_write(at)).and(anchor.check_as(own.flags))
+                own.check_losses().and(anchor.check_write(at)).and(anchor.check_as(own.flags))?;
+                lock_holders::check_writer(&services, &anchor)
             }),
         };
         let written = async {

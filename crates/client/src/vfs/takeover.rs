@@ -67,7 +67,7 @@ impl Takeover {
             cache.replace_uuid(session.mount().uuid)?;
             cache = Cache::open(&config.cache_dir, config.cache_bytes)?;
         }
-        let has_changes = !Journal::default().open(&cache)?.is_empty()
+        let has_changes = Journal::default().open(&cache)?.iter().any(|(_, it)| it.hold.is_none())
             || !table.all::<()>(Kind::Staged).is_empty();
         let inherited = Session::inherit(&config, &session);
         inherited.known.add(Ino(table.get(Kind::HighestInode.only()).unwrap_or(0)), &table);
@@ -108,6 +108,7 @@ impl Takeover {
     pub async fn complete(self, ready: impl FnOnce()) -> Result<()> {
         let (client, cache) = (&self.vfs.client, self.files.cache());
         rights::start(client);
+        crate::client::lock_holders::restore(client);
         let is_same_session = client.session.reestablish(&self.session, self.first_number).await?;
         if !is_same_session {
             tracing::warn!("the session has ended, and its locks are lost");

@@ -5,9 +5,10 @@
 //! second close orders its commit after the create, so neither close waits for a reply.
 
 use crate::client::Client;
+use crate::content::file::File;
 use crate::direct_send;
 use crate::metadata::Key;
-use crate::pending::queue::{Place, SendOptions};
+use crate::pending::queue::{Guard, Place, SendOptions};
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
@@ -35,7 +36,7 @@ impl EarlyClose {
         client: &Client,
         creds: &Credentials,
         request: &v1::CommitReq,
-        made_at: Option<u64>,
+        (file, made_at, lock_guard): (&File, Option<u64>, Option<Guard>),
         record: impl FnOnce(&Attr),
     ) -> Option<Result<v1::CommitRep>> {
         let (ino, pending) = (Ino(request.ino), &client.pending);
@@ -47,11 +48,15 @@ impl EarlyClose {
         // Checked again, because only a later recall of the directory waits for this commit.
         let (_, place) =
             pending.queue.push_applied(change, || Some((client.metadata.home(ino)?, sending)))?;
+        place.under_lock(lock_guard);
         // The server chooses the `ctime`, so programs get no attributes until it has replied.
         let hidden = [Key::Attr(ino)];
         client.metadata.begin_change(&hidden);
         let outcome = commit_at(client, creds, request.clone(), &place, record).await;
         client.metadata.end_change(&hidden);
+        if outcome.is_err() && !pending.creates.has(ino) {
+            file.reject_if_cancelled(&place);
+        }
         (outcome.is_ok() || !pending.creates.has(ino)).then_some(outcome)
     }
 }

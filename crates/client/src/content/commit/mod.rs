@@ -27,23 +27,21 @@ use crate::content::commit::upload::Uploader;
 use crate::content::file::batch::FinishedUploads;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::{File, State};
+use crate::content::lock_holders;
 use crate::content::orphans::{OrphanReaper, is_unknown_inode};
 use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
 use crate::content::tokens::Tokens;
-use crate::pending::queue::is_cancellation;
 use dfs_core::attr::Attr;
 use dfs_core::extent::Extent;
 use dfs_core::inode_state::Event;
 use dfs_core::limits::{INLINE_MAX, MESSAGE_MAX};
+use dfs_core::loss::{self, Access, Reason, Verdict};
 use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::window::Slot;
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
-
-/// The reason recorded in the recovery area for corrupt unsaved bytes.
-const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
 
 component! {
     /// Turns unsaved work into new versions.
@@ -102,7 +100,7 @@ impl Committer {
         file: &Arc<File>,
         purpose: CommitPurpose,
     ) -> Result<bool> {
-        let is_settled = |state: &State| !state.has_work() && !state.moving_to_recovery;
+        let is_settled = |state: &State| !state.has_work() && !state.losses.is_moving();
         if is_settled(&file.lock()) {
             return Ok(false);
         }
@@ -150,7 +148,7 @@ impl Committer {
             if let Err(e) = &result {
                 let refusal = lacks_room(e).then(|| (task_file.ino, e.clone()));
                 committer.services.files.refusals.lock().extend(refusal);
-                committer.recover_if_unsavable(&task_file, e).await;
+                committer.recover_if_rejected(&task_file).await;
                 let mut state = task_file.lock();
                 // A restored server is read-only at first, and a later commit saves the data.
                 state.failures += u64::from(e.code != Code::ReadOnly);
@@ -184,26 +182,27 @@ impl Committer {
         file: &Arc<File>,
         purpose: &CommitPurpose,
     ) -> Result<bool> {
-        let losses = file.lock().losses;
+        let stamp = file.lock().losses.stamp();
         let mut from = 0;
         loop {
             // Unsaved bytes without a lease are being rescued.
             file.wait_until(|s| s.machine.committable().is_some() || !s.machine.is_dirty()).await;
             let ahead = self.uploader.end_uploads(file).await;
             let Some(mut job) = self.prepare(file, ahead, from).await? else {
-                file.wait_until(|state| !state.moving_to_recovery).await;
-                return match file.lock().last_loss <= losses {
-                    true => Ok(false),
-                    false => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
+                file.wait_until(|state| !state.losses.is_moving()).await;
+                return match file.lock().losses.admit(stamp, Access::Commit) {
+                    Verdict::Proceed => Ok(false),
+                    _ => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
                 };
             };
             // After the snapshot, so that the journal covers all of it.
-            if let Err(error) = sqlite_journal::save(self, file).await {
+            let journal = sqlite_journal::save(self, file).await;
+            lock_holders::review(&self.services, file);
+            if journal.is_err() || file.lock().losses.is_rejected() {
                 file.lock().abandon_uploads(job.ahead.take());
-                if !file.lock().lacks_journal {
-                    return Err(error);
+                if !self.recover_if_rejected(file).await {
+                    journal?;
                 }
-                self.recover_and_release(file, sqlite_journal::REFUSED.into()).await;
                 continue;
             }
             // Only the last part releases the lease, or needs to be durable. The close of a large
@@ -231,7 +230,7 @@ impl Committer {
                 // The rescue finds out whether the commit has arrived.
                 Err(e)
                     if e.code == Code::Io
-                        && !is_cancellation(&e)
+                        && !file.lock().losses.is_rejected()
                         && self.services.client.session.identity() != session =>
                 {
                     file.lock().unsure = true;
@@ -375,6 +374,7 @@ impl Committer {
             pack_crc: job.attached.as_ref().map(|_| convert::inline_crc(&extents)),
             // The RPC layer replaces the value at each attempt.
             sent_at: written_at.map(convert::time_to),
+            wanted_dir: self.services.client.metadata.outdated_dir(file.ino).map_or(0, |dir| dir.0),
         };
         file.lock().is_sending = true;
         let first = self.sender.send_commit(file, request.clone(), job.changed, purpose).await;
@@ -440,18 +440,21 @@ impl Committer {
         }
         let clean =
             !state.view.working.has_work() && state.staged.is_empty() && state.written_at.is_none();
-        state.lacks_journal &= !clean;
+        if clean {
+            state.losses.step(loss::Event::Clean);
+        }
         self.services.dispatcher.step_locked(file, &mut state, Event::Committed { clean });
     }
 
-    /// After a failed commit: gives up corrupt or cancelled work.
-    async fn recover_if_unsavable(&self, file: &Arc<File>, error: &FsError) {
-        let reason = match file.view().working.is_corrupt() {
-            true => CORRUPT.into(),
-            false if is_cancellation(error) => error.message.clone().into(),
-            false => return,
-        };
-        self.recover_and_release(file, reason).await;
+    /// Gives up corrupt or rejected work. Returns whether the work is of that kind.
+    async fn recover_if_rejected(&self, file: &Arc<File>) -> bool {
+        let is_corrupt = file.view().working.is_corrupt();
+        let is_rejected = is_corrupt || file.lock().losses.is_rejected();
+        if is_rejected {
+            let reason = if is_corrupt { Reason::Corrupt } else { Reason::Conflict };
+            self.recover_and_release(file, reason).await;
+        }
+        is_rejected
     }
 }
 

@@ -7,8 +7,8 @@ use super::{CommitPurpose, Committer};
 use crate::content::file::File;
 use dfs_core::Code;
 use dfs_core::inode_state::{Effect, Event, HeldLease};
+use dfs_core::loss::{self, Reason};
 use dfs_core::planted::{Fault, planted};
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,11 +70,11 @@ impl Committer {
     }
 
     /// Moves the unsaved work to the recovery area, and releases the lease.
-    pub(crate) async fn recover_and_release(&self, file: &Arc<File>, reason: Cow<'static, str>) {
+    pub(crate) async fn recover_and_release(&self, file: &Arc<File>, reason: Reason) {
         let held = {
             let mut state = file.lock();
             let Some(held) = state.machine.committable() else { return };
-            state.loss_reason = reason;
+            state.losses.step(loss::Event::Endangered(reason));
             // The rescue that this asks for is skipped.
             state.machine.step(self.services.client.clock.now(), Event::Revoked(held.fence));
             self.services.dispatcher.step_locked(file, &mut state, Event::RescueRefused);

@@ -3,21 +3,22 @@
 //!
 //! Unsaved bytes leave the cache only after the server or the recovery area has them.
 
-use super::{CORRUPT, Committer, sqlite_journal};
+use super::{Committer, sqlite_journal};
 use crate::cache::{Unsaved, WorkingFile};
 use crate::config::RdwrLease;
 use crate::content::commit::sender::CommitSender;
+use crate::content::file::File;
 use crate::content::file::manifest::Manifest;
-use crate::content::file::{CONFLICT, File};
 use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
 use crate::pending::queue::fences::Origin;
 use crate::pending::queue::lost_lock;
 use crate::pending::replay::{OwnCommit, OwnCommits};
-use crate::recovered::{Meta, REFUSALS, RecoveryArea, WRITE_FAILURE};
+use crate::recovered::{Entry, Meta, REFUSALS, RecoveryArea};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
+use dfs_core::loss::{self, Author, Reason, Stamp};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
@@ -36,8 +37,16 @@ pub(crate) struct Rescuer {
     committer: Arc<Committer>,
     /// The destination of unsaved bytes that cannot be committed.
     pub(crate) recovered: Arc<RecoveryArea>,
-    /// The entries of each file there, oldest first, and whether it was rewritten since each.
-    conflicts: Mutex<HashMap<Ino, Vec<(String, bool)>>>,
+    /// The entries of each file there, oldest first.
+    conflicts: Mutex<HashMap<Ino, Vec<Conflict>>>,
+}
+
+/// An entry of the recovery area.
+#[derive(Clone)]
+struct Conflict {
+    name: String,
+    /// The error of the write whose data it has, until the file is rewritten.
+    error: Option<FsError>,
 }
 
 impl Rescuer {
@@ -73,6 +82,12 @@ impl Rescuer {
             }
             let file = Arc::new(File::new(working, Some(work.header.owner.fence)));
             file.lock().origin = Origin { uid: work.header.owner.uid, position: 0 };
+            let (owner, holders) = (&work.header.owner, &self.services.client.pending.holders);
+            if holders.rejects_earlier(owner.uid, file.ino, &owner.path) {
+                let mut state = file.lock();
+                state.authors.add(Stamp { author: Author::UNKNOWN, position: 0 });
+                state.losses.step(loss::Event::Rejected(Reason::LockLost));
+            }
             self.services.files.insert(Arc::clone(&file));
             found.push((file, work));
         }
@@ -96,17 +111,12 @@ impl Rescuer {
         self.sender.send_recovered_creates().await;
         if work.size == 0 && self.services.client.config.rdwr_lease == RdwrLease::UntilClose {
             // Nothing but a truncation that was never flushed: the old content is worth more.
-            file.lock().loss_reason = "the program ended before it wrote the new content".into();
-            return self.services.dispatcher.step(file, Event::RescueRefused);
+            return self.give_up(file, Reason::Unwritten);
         }
         let origin = file.lock().origin;
         if self.services.client.pending.queue.is_fenced(origin) {
             // It may have been written under the lock.
-            let mut state = file.lock();
-            if state.loss_reason == CONFLICT {
-                state.loss_reason = lost_lock().message.into();
-            }
-            return self.services.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+            return self.give_up(file, Reason::Cancelled(lost_lock().message));
         }
         let is_corrupt = file.view().working.is_corrupt();
         if work.same_boot && !is_corrupt {
@@ -121,11 +131,14 @@ impl Rescuer {
             return self.committer.commit_in_background(file).await;
         }
         // Unflushed bytes may read as zero now, so the user must inspect the file.
-        file.lock().loss_reason = match work.same_boot {
-            true => CORRUPT.into(),
-            false => "the machine stopped before the work was committed".into(),
-        };
-        self.services.dispatcher.step(file, Event::RescueRefused);
+        self.give_up(file, if work.same_boot { Reason::Corrupt } else { Reason::MachineStopped });
+    }
+
+    /// Starts to move unsaved work without a lease to the recovery area.
+    fn give_up(&self, file: &Arc<File>, reason: Reason) {
+        let mut state = file.lock();
+        state.losses.step(loss::Event::Endangered(reason));
+        self.services.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
     }
 
     /// Requests the lost lease on the same base (rows I9, I10), retrying until the server replies.
@@ -141,9 +154,17 @@ impl Rescuer {
                     return;
                 }
                 if !state.has_work() {
-                    state.lock_lost_at = state.machine.is_locked().then_some(base_ver);
+                    let version = state.machine.is_locked().then_some(base_ver);
+                    state.losses.step(loss::Event::LeaseLost(version));
                     self.services.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
                     return self.services.dispatcher.dispatch(file, Effect::Advance);
+                }
+                if state.losses.is_rejected() {
+                    return self.services.dispatcher.step_locked(
+                        file,
+                        &mut state,
+                        Event::RescueRefused,
+                    );
                 }
                 (base_ver.max(state.own_version), state.origin.uid)
             };
@@ -162,15 +183,8 @@ impl Rescuer {
                 Err(error) if is_refusal(&error) => {
                     // The server may have the work already. Otherwise the recovery area reports it.
                     tracing::info!(path = self.services.client.metadata.named(file.ino), %error, "the lease is not granted again");
-                    let mut state = file.lock();
-                    if state.loss_reason == CONFLICT {
-                        state.loss_reason = loss_reason(&error, state.is_lost()).into();
-                    }
-                    return self.services.dispatcher.step_locked(
-                        file,
-                        &mut state,
-                        Event::RescueRefused,
-                    );
+                    let is_base_lost = file.lock().is_lost();
+                    return self.give_up(file, loss_reason(&error, is_base_lost));
                 }
                 Err(error) => {
                     tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot reacquire a lost lease");
@@ -185,7 +199,7 @@ impl Rescuer {
     pub(crate) async fn move_to_recovery_area(&self, file: &Arc<File>) {
         loop {
             let saved = self.try_move_to_recovery_area(file).await;
-            file.lock().moving_to_recovery = false;
+            file.lock().losses.step(loss::Event::AttemptEnded);
             file.changed.notify_waiters();
             match saved {
                 Ok(()) => break,
@@ -218,9 +232,7 @@ impl Rescuer {
                 "unsaved work was already committed; the reply was lost"
             );
             *view.manifest() = Manifest::new(ver, size);
-            let mut state = file.lock();
-            state.last_loss = state.earlier_loss;
-            drop(state);
+            file.lock().losses.step(loss::Event::FoundOnServer);
             self.services.client.session.rollbacks.saw(file.ino, ver);
             self.services.page_cache.update_version(file, ver, size);
             return view.working.abandon(ver, size);
@@ -233,15 +245,15 @@ impl Rescuer {
             // A path known to this daemon is more recent than the journal's.
             path: if known.starts_with(b"/") { known } else { work.header.owner.path },
             uid: work.header.owner.uid,
-            reason: file.lock().loss_reason.to_string() + ending.map_or("", |(_, text)| text),
+            reason: file.lock().losses.reason().to_string() + ending.map_or("", |(_, text)| text),
             time: self.services.client.clock.wall(),
         };
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
         self.services.page_cache.update_version(file, target.ver, target.size);
-        self.add_conflict(file.ino, entry.name);
+        self.add_conflict(ending.map(|(code, _)| *code), entry);
         self.services.files.refusals.lock().remove(&file.ino);
-        file.lock().loss_reason = CONFLICT.into();
+        file.lock().losses.step(loss::Event::Moved);
         Ok(())
     }
 
@@ -275,7 +287,7 @@ impl Rescuer {
 
     /// Implements [`Content::conflict_of`](crate::content::Content::conflict_of).
     pub(crate) fn conflict_of(&self, ino: Ino) -> Option<String> {
-        let mut names = self.conflicts.lock().get(&ino).cloned()?.into_iter().map(|(name, _)| name);
+        let mut names = self.conflicts.lock().get(&ino).cloned()?.into_iter().map(|it| it.name);
         // The user may have restored or discarded it.
         names.rfind(|name| self.recovered.has(name))
     }
@@ -287,29 +299,21 @@ impl Rescuer {
     /// Fails as its commit did if a file lacks refused data that is in the recovery area.
     pub(crate) fn check_not_refused(&self, ino: Ino) -> Result<()> {
         let entries = self.conflicts.lock().get(&ino).cloned().unwrap_or_default();
-        for (name, _) in entries.into_iter().filter(|(_, is_rewritten)| !is_rewritten) {
-            let reason = match self.recovered.get(&name) {
-                Err(error) if error.code == Code::NotFound => continue,
-                entry => entry?.meta.reason,
-            };
-            if let Some((code, _)) = REFUSALS.iter().find(|(_, text)| reason.ends_with(text)) {
-                return Err(FsError::new(*code, reason));
-            }
-            if reason.starts_with(WRITE_FAILURE) {
-                return Err(FsError::new(Code::Io, reason));
-            }
-        }
-        Ok(())
+        let kept =
+            entries.into_iter().filter(|it| it.error.is_some() && self.recovered.has(&it.name));
+        kept.filter_map(|conflict| conflict.error).next().map_or(Ok(()), Err)
     }
 
     /// Records that a program writes a file again from the start.
     pub(crate) fn supersede(&self, ino: Ino) {
-        self.conflicts.lock().get_mut(&ino).into_iter().flatten().for_each(|entry| entry.1 = true);
+        self.conflicts.lock().get_mut(&ino).into_iter().flatten().for_each(|it| it.error = None);
     }
 
-    /// Records the newest entry of a file in the recovery area.
-    pub(crate) fn add_conflict(&self, ino: Ino, entry: String) {
-        self.conflicts.lock().entry(ino).or_default().push((entry, false));
+    /// Records the newest entry of a file in the recovery area. `code` is the error of its write.
+    pub(crate) fn add_conflict(&self, code: Option<Code>, entry: Entry) {
+        let error = code.map(|code| FsError::new(code, entry.meta.reason));
+        let conflict = Conflict { name: entry.name, error };
+        self.conflicts.lock().entry(entry.ino).or_default().push(conflict);
     }
 }
 
@@ -346,14 +350,12 @@ fn is_refusal(error: &FsError) -> bool {
 }
 
 /// The reason that the recovery area records for a refused rescue.
-fn loss_reason(refusal: &FsError, is_base_lost: bool) -> &'static str {
+fn loss_reason(refusal: &FsError, is_base_lost: bool) -> Reason {
     match refusal.code {
-        Code::NotFound | Code::Stale => "the write lease was lost, and the file is gone",
-        Code::NotPermitted => "the write lease was lost, and the server refuses this mount",
-        _ if is_base_lost => {
-            "the write lease was lost, and the server has lost changes to the file"
-        }
-        _ => CONFLICT,
+        Code::NotFound | Code::Stale => Reason::FileGone,
+        Code::NotPermitted => Reason::MountRefused,
+        _ if is_base_lost => Reason::BaseLost,
+        _ => Reason::Conflict,
     }
 }
 

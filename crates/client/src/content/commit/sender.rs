@@ -9,6 +9,7 @@ use crate::cache::Cache;
 use crate::client::{Client, change};
 use crate::content::file::File;
 use crate::content::file::last_commit::{ChangeTimes, LastCommit};
+use crate::content::lock_holders::commit_guard;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::direct_send;
@@ -25,6 +26,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::change_queue::{Change, ChangeKind, Order, Stage};
 use dfs_core::inode_state::Event;
 use dfs_core::limits::RESERVED_PER_REQUEST;
+use dfs_core::loss::{self, Reason};
 use dfs_core::{BootTime, Code, Fence, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::cmp::Reverse;
@@ -70,7 +72,8 @@ impl CommitSender {
         if let Some(close) = purpose.early().filter(|close| close.follows_create) {
             let creds = self.commit_credentials(file.ino).await?;
             let client = &self.services.client;
-            let following = close.follow_create(client, &creds, &request, made_at, record);
+            let data = (&**file, made_at, commit_guard(&self.services, file.ino, None, true));
+            let following = close.follow_create(client, &creds, &request, data, record);
             if let Some(outcome) = Box::pin(following).await {
                 return outcome;
             }
@@ -95,6 +98,9 @@ impl CommitSender {
         let create = create_guard.as_ref().map(|create_guard| Arc::clone(&create_guard.file));
         if let Some(create) = &create {
             create.attach_to(&mut request, self.services.files.changed_at(ino));
+            if !request.attrs_only || request.set != Some(v1::SetAttr::default()) {
+                self.services.client.metadata.begin_first_commit(ino);
+            }
         }
         let direct = sent.filter(|_| create.is_some() && direct_send::is_allowed());
         // No other client knows the file, so the cached attributes stay valid.
@@ -110,6 +116,8 @@ impl CommitSender {
             Some(create) => pending.creates.enqueue(create, sending),
             None => pending.queue.push(update, Stage::Waiting, sending),
         };
+        let has_data = !request.attrs_only || create.is_none();
+        place.under_lock(commit_guard(&self.services, ino, create.as_deref(), has_data));
         let now = self.services.client.clock.now();
         let (stamp, late) = (
             self.services.client.metadata.stamp(),
@@ -122,7 +130,13 @@ impl CommitSender {
             let (attr, mark) = (convert::need_attr(reply.attr.clone())?, reply.mark);
             let mark = mark.unwrap_or_default();
             match create {
-                None => client.metadata.own_attr(stamp, &mark, attr),
+                None => {
+                    client.metadata.own_attr(stamp, &mark, attr);
+                    if let Some(mark) = &reply.dir_mark {
+                        let dir = convert::need_attr(reply.dir.clone())?;
+                        client.metadata.store_attr(stamp, mark, dir);
+                    }
+                }
                 Some(create) => {
                     client.pending.creates.record_free_space(reply.roomy, now);
                     let dir = convert::need_attr(reply.dir.clone())?;
@@ -138,7 +152,9 @@ impl CommitSender {
         let change =
             change::run(&self.services.client, &creds, touched, request, Arc::clone(&place), apply);
         let outcome = Box::pin(change).await;
-        let Some(create_guard) = create_guard else { return outcome };
+        let Some(create_guard) = create_guard else {
+            return outcome.inspect_err(|_| _ = file.inspect(|it| it.reject_if_cancelled(&place)));
+        };
         let outcome = outcome.map_err(|error| self.create_refused(&create_guard.file, file, error));
         if outcome.as_ref().err().is_none_or(is_final) {
             self.services.client.pending.creates.end(create_guard);
@@ -274,9 +290,10 @@ impl CommitSender {
         let mut left = self.left_over.try_lock().expect("not shared yet");
         for (slot, record) in journal.open(cache)? {
             match record.number {
-                0 if record.call.is_none() => {
-                    queue.fence_recovered_work(record.change().uid, Some(slot));
-                }
+                0 if record.call.is_none() => match record.hold {
+                    Some(hold) => self.services.client.pending.holders.inherit(hold, slot),
+                    None => queue.fence_recovered_work(record.change().uid, Some(slot)),
+                },
                 0 => left.push((Some(slot), record)),
                 // It was not replayed, and its session has been replaced.
                 _ => journal.clear(Some(slot)),
@@ -311,6 +328,9 @@ impl CommitSender {
                 let is_fenced = queue.is_fenced(Origin { uid, position: 0 });
                 let known = (!record.refusal.is_empty()).then(|| record.refusal.clone());
                 let known = known.or_else(|| is_fenced.then(|| lost_lock().to_string()));
+                let is_stopped =
+                    record.is_under_lock && self.services.client.pending.holders.has_stopped(uid);
+                let known = known.or_else(|| is_stopped.then(|| Reason::LockLost.to_string()));
                 let refusal = match &known {
                     Some(_) => known.clone(),
                     None => match self
@@ -344,7 +364,7 @@ impl CommitSender {
     fn recovered_create_refused(&self, request: &v1::CommitReq, refusal: &str, is_certain: bool) {
         let (ino, reason) = (Ino(request.ino), refusal_reason(refusal));
         if let Some(file) = self.services.files.find(ino).filter(|file| file.lock().has_work()) {
-            file.lock().loss_reason = reason.into();
+            file.lock().losses.step(loss::Event::Endangered(reason));
         } else if let Some(new) = request.create.as_ref().filter(|_| is_certain) {
             self.recover_empty(ino, new.name.to_vec(), creator(request), reason);
         }
@@ -388,7 +408,7 @@ impl CommitSender {
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
         self.services.client.pending.refuse(&[*dir], &error);
         if let Some(file) = file {
-            file.lock().loss_reason = refusal_reason(&error).into();
+            file.lock().losses.step(loss::Event::Endangered(refusal_reason(&error)));
             let is_empty_and_closed = {
                 let state = file.lock();
                 !state.has_work() && (state.open == 0 || state.closed)
@@ -408,7 +428,8 @@ impl CommitSender {
     }
 
     /// Gives a closed, empty file its entry in the recovery area. It has no data to rescue.
-    fn recover_empty(&self, ino: Ino, path: Vec<u8>, uid: u32, reason: String) {
+    fn recover_empty(&self, ino: Ino, path: Vec<u8>, uid: u32, reason: Reason) {
+        let reason = reason.to_string();
         let meta = Meta { path, uid, reason, time: self.services.client.clock.wall() };
         let save = |file: Arc<File>| self.recovered.save(&file.view().working, meta, 0, 0);
         if let Err(error) = self.services.files.file(ino, 0, 0).and_then(save) {
@@ -443,8 +464,8 @@ fn last_write(file: &File) -> (u32, Option<u64>) {
 }
 
 /// The reason that the recovery area records for a refused create.
-fn refusal_reason(refusal: impl std::fmt::Display) -> String {
-    format!("the server refused to create the file: {refusal}")
+fn refusal_reason(refusal: impl std::fmt::Display) -> Reason {
+    Reason::CreateRefused(refusal.to_string())
 }
 
 fn local_change(create: &PendingCreate) -> LocalChange {

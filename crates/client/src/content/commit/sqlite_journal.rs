@@ -9,11 +9,9 @@ use crate::client::BoxFuture;
 use crate::content::file::{File, State};
 use crate::content::services::Services;
 use crate::handover::Loss;
+use dfs_core::loss::{Event, Reason};
 use dfs_core::{Code, FsError, Ino, Result, sqlite};
 use std::sync::Arc;
-
-/// The reason recorded in the recovery area.
-pub(super) const REFUSED: &str = "the file's journal could not be saved";
 
 /// Commits the journal of a file, if it has one. Fails as that commit does.
 pub(super) fn save<'a>(
@@ -28,7 +26,7 @@ pub(super) fn save<'a>(
             }
             let saved = tokio::select! {
                 biased;
-                () = database.wait_until(|state| state.lacks_journal) => break,
+                () = database.wait_until(|state| state.losses.is_rejected()) => break,
                 saved = committer.commit(&journal) => saved,
             };
             let state = journal.lock();
@@ -37,7 +35,7 @@ pub(super) fn save<'a>(
                 saved?;
             }
         }
-        if database.lock().lacks_journal { Err(FsError::new(Code::Io, REFUSED)) } else { Ok(()) }
+        Ok(())
     })
 }
 
@@ -82,10 +80,11 @@ pub(super) async fn give_up_database(committer: &Arc<Committer>, journal: &File)
     for database in services.files.all().iter().filter(|it| is_journal_of(services, journal, it)) {
         {
             let mut state = database.lock();
-            state.lacks_journal = state.has_work();
-            if is_running && !state.has_work() {
+            if state.has_work() {
+                state.losses.step(Event::Rejected(Reason::JournalRefused));
+            } else if is_running {
                 services.client.table().record_loss(Some(database.ino), Loss::Writes);
-                state.fail_writers();
+                state.losses.step(Event::WritersStopped);
             }
         }
         database.changed.notify_waiters();

@@ -8,6 +8,7 @@ use crate::pending::queue::fences::Origin;
 use crate::session::rollbacks::Base;
 use crate::types::OpenFlags;
 use dfs_core::access::Credentials;
+use dfs_core::loss::{Access, Cause, Stamp, Verdict};
 use dfs_core::open_mode::{Mode, OpenKind};
 use dfs_core::range::Range;
 use dfs_core::read_ahead::Sequence;
@@ -79,8 +80,12 @@ pub(crate) struct Handle {
     pub(crate) lock_owner: Mutex<Option<u64>>,
     /// Set if it can write, also if it does so in strict mode.
     pub(crate) base: OnceLock<Arc<Base>>,
-    /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
-    born: (u64, u64, u64),
+    /// The call that opened it.
+    pub(crate) opener: Option<Stamp>,
+    /// The last thread that no lost lock has kept from writing, and the latest loss at that time.
+    pub(crate) admitted_writer: Mutex<Option<(u32, u64)>>,
+    /// Its stamp among the losses of the file.
+    opened_at: u64,
     recent: Mutex<RecentReads>,
 }
 
@@ -101,13 +106,14 @@ impl Handle {
         flags: OpenFlags,
         creds: Credentials,
         origin: Origin,
+        opener: Option<Stamp>,
         snapshot: Option<Arc<View>>,
     ) -> Handle {
         let mut state = file.lock();
         if flags.write {
             state.writer = creds.uid;
         }
-        let born = (state.losses, state.lock_losses, state.lock_breaks);
+        let opened_at = state.losses.stamp();
         let recent = RecentReads { reported: state.failures, ..RecentReads::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
@@ -122,7 +128,9 @@ impl Handle {
             is_stale,
             lock_owner,
             base,
-            born,
+            opener,
+            admitted_writer: Mutex::default(),
+            opened_at,
             recent,
         }
     }
@@ -167,10 +175,22 @@ impl Handle {
             let text = format!("a handle of inode {ino} did not survive the restart of the daemon");
             return Err(FsError::new(Code::Io, text));
         }
-        if self.file.lock().lock_losses > self.born.1 {
-            return Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost")));
-        }
-        Ok(())
+        self.admit(Access::Read)
+    }
+
+    fn admit(&self, access: Access) -> Result<()> {
+        let verdict = self.file.lock().losses.admit(self.opened_at, access);
+        let (Verdict::Fail(cause), ino) = (verdict, self.file.ino) else { return Ok(()) };
+        let text = match cause {
+            Cause::Locks => format!("record locks of inode {ino} were lost"),
+            Cause::Data => {
+                format!("unsaved bytes of inode {ino} were lost or are in the recovery area")
+            }
+            Cause::Lease => {
+                format!("the lock on inode {ino} expired and another client changed it")
+            }
+        };
+        Err(FsError::new(Code::Io, text))
     }
 
     /// Also fails if a write here would follow data that was moved to the recovery area (9.4) or
@@ -187,17 +207,7 @@ impl Handle {
             // Strict mode writes without the whole-file cache.
             return Ok(());
         }
-        let (state, ino) = (self.file.lock(), self.file.ino);
-        if state.last_loss > self.born.0 {
-            let text =
-                format!("unsaved bytes of inode {ino} were lost or are in the recovery area");
-            return Err(FsError::new(Code::Io, text));
-        }
-        if at != WritePosition::End && state.lock_breaks > self.born.2 {
-            let text = format!("the lock on inode {ino} expired and another client changed it");
-            return Err(FsError::new(Code::Io, text));
-        }
-        Ok(())
+        self.admit(if at == WritePosition::End { Access::Append } else { Access::Write })
     }
 
     /// Checks the access that a program has asked for at the open.
@@ -293,6 +303,13 @@ impl HandleTable {
     /// The number of the handle that was opened last.
     pub(crate) fn newest(&self) -> u64 {
         self.last.load(Ordering::Relaxed)
+    }
+
+    /// The handles that can write, also in strict mode, with their numbers.
+    pub(crate) fn writers(&self) -> Vec<(u64, Arc<Handle>)> {
+        let open = self.open.lock();
+        let writers = open.iter().filter(|(_, it)| it.flags.write || it.base.get().is_some());
+        writers.map(|(fh, handle)| (*fh, Arc::clone(handle))).collect()
     }
 
     /// Whether there are handles.

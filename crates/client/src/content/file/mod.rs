@@ -14,13 +14,16 @@ use crate::cache::WorkingFile;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::pages::{DelayedAcks, Pages};
 use crate::content::file::view::{View, base_size};
+use crate::pending::queue::Place;
 use crate::pending::queue::fences::Origin;
+use crate::session::writers::CloseGuard;
 use crate::wait;
 use batch::Batch;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::early_upload::EarlyUploads;
 use dfs_core::inode_state::InodeState;
 use dfs_core::limits::{COMMIT_EVERY, COMMIT_EVERY_APPEND, LEASE_HOLD_MIN_APPEND};
+use dfs_core::loss::{self, Authors, FileLosses, Reason};
 use dfs_core::name::Name;
 use dfs_core::open_mode::OpenMode;
 use dfs_core::time::Timestamp;
@@ -28,16 +31,11 @@ use dfs_core::{Fence, FsError, Ino};
 use last_commit::{ChangeTimes, LastCommit};
 use outdated::OutdatedPages;
 use parking_lot::{Mutex, MutexGuard};
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{Mutex as Queue, Notify, RwLock};
-
-/// The reason recorded in the recovery area unless a more specific one is known.
-pub(crate) const CONFLICT: &str =
-    "the write lease was lost, and the file was locked or changed by others";
 
 /// The local state of one inode. Lock order: `lease_queue`, `commit_queue`, `gate`, state. The
 /// state is never held across an await.
@@ -95,6 +93,8 @@ pub(crate) struct State {
     pub(crate) written_at: Option<Timestamp>,
     /// The origin of the unsaved work.
     pub(crate) origin: Origin,
+    /// The threads that have written it.
+    pub(crate) authors: Authors,
     /// A version that an earlier daemon committed from part of the unsaved work, or 0.
     pub(crate) own_version: u64,
     /// The user who last opened the file for writing.
@@ -132,29 +132,10 @@ pub(crate) struct State {
     pub(crate) bytes_max: Option<u64>,
     /// It was logged that the server has no space for the unsaved work.
     pub(crate) logged_no_space: bool,
-    /// Number of moves of unsaved bytes to the recovery area. Handles opened earlier fail.
-    pub(crate) losses: u64,
-    /// The number of the latest of them, unless the server turned out to have those bytes.
-    pub(crate) last_loss: u64,
-    /// The value of `last_loss` before the latest move.
-    pub(crate) earlier_loss: u64,
-    /// The lost bytes are still in the working file, and the first attempt to move them to the
-    /// recovery area has not ended.
-    pub(crate) moving_to_recovery: bool,
-    /// It is a database whose journal was refused, so its unsaved work must not be committed.
-    pub(crate) lacks_journal: bool,
-    /// Human-readable reason for the last such move.
-    pub(crate) loss_reason: Cow<'static, str>,
-    /// How often the record locks were lost; handles opened before fail.
-    pub(crate) lock_losses: u64,
-    /// The content version at which a locked file without unsaved bytes lost its lease.
-    pub(crate) lock_lost_at: Option<u64>,
-    /// How often another client changed the file after such a loss; writers opened before fail.
-    pub(crate) lock_breaks: u64,
+    /// What it has lost, and the handles and unsaved data that this stops.
+    pub(crate) losses: FileLosses,
     /// Its directory and name at the last open for writing.
     pub(crate) place: Option<(Ino, Name)>,
-    /// A version of it that the server has announced as lost. Any other one replaces that.
-    pub(crate) lost_version: Option<u64>,
     /// The number of failed commits.
     pub(crate) failures: u64,
     /// The error of the last failed commit.
@@ -170,6 +151,8 @@ pub(crate) struct State {
     pub(crate) committing: bool,
     /// The closes that may return when their request is sent, and whose reply is outstanding.
     pub(crate) closing: u32,
+    /// Delays the report of a writer's close until its data is saved.
+    pub(crate) unsaved_close: Option<CloseGuard>,
     /// The outcome of a commit request is not known yet.
     pub(crate) is_sending: bool,
     /// The final commit, which releases the lease, is in flight.
@@ -194,6 +177,15 @@ impl File {
     /// Locks the state. Hold it only briefly.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    /// Rejects the unsaved data if the queue has cancelled its failed commit.
+    pub(crate) fn reject_if_cancelled(&self, commit: &Place) {
+        let Err(error) = commit.check() else { return };
+        let mut state = self.lock();
+        if state.has_work() {
+            state.losses.step(loss::Event::Rejected(Reason::Cancelled(error.message)));
+        }
     }
 
     /// The kernel requested pages, so it does not have all of them.
@@ -253,6 +245,7 @@ impl State {
             shared_staged: SetAttr::default(),
             written_at: None,
             origin: Origin::default(),
+            authors: Authors::default(),
             own_version: 0,
             writer: 0,
             staged_at: Timestamp::default(),
@@ -271,17 +264,8 @@ impl State {
             unsure: false,
             bytes_max: None,
             logged_no_space: false,
-            losses: 0,
-            last_loss: 0,
-            earlier_loss: 0,
-            moving_to_recovery: false,
-            lacks_journal: false,
-            loss_reason: CONFLICT.into(),
-            lock_losses: 0,
-            lock_lost_at: None,
-            lock_breaks: 0,
+            losses: FileLosses::default(),
             place: None,
-            lost_version: None,
             failures: 0,
             failure: None,
             pins: BTreeMap::new(),
@@ -290,6 +274,7 @@ impl State {
             batch: None,
             committing: false,
             closing: 0,
+            unsaved_close: None,
             is_sending: false,
             leaving: false,
         }
@@ -315,17 +300,9 @@ impl State {
         self.open > self.non_readers
     }
 
-    /// Makes the existing handles fail that can write.
-    pub(crate) fn fail_writers(&mut self) {
-        self.losses += 1;
-        self.earlier_loss = std::mem::replace(&mut self.last_loss, self.losses);
-    }
-
     /// The unsaved bytes are going to the recovery area.
     pub(crate) fn lose(&mut self) {
-        self.fail_writers();
-        self.lacks_journal = false;
-        self.moving_to_recovery = true;
+        self.losses.step(loss::Event::MoveBegan);
         self.staged = SetAttr::default();
         self.written_at = None;
         self.pages = Pages::Mixed;
@@ -334,7 +311,7 @@ impl State {
     /// Whether the lease is being released, or unsaved bytes are being rescued or moved to the
     /// recovery area. The file can neither get a lease nor follow a newer version until that ends.
     pub(crate) fn in_transit(&self) -> bool {
-        self.machine.in_transit() || self.moving_to_recovery
+        self.machine.in_transit() || self.losses.is_moving()
     }
 
     /// Whether a commit has anything to do.
@@ -358,7 +335,7 @@ impl State {
 
     /// Whether the server has lost the current version.
     pub(crate) fn is_lost(&self) -> bool {
-        self.lost_version == Some(self.view.working.version())
+        self.losses.is_version_lost(self.view.working.version())
     }
 
     /// Overlays local changes on the server's attributes; false if there are none. A local version
@@ -379,7 +356,8 @@ impl State {
         }
         // Holes do not count, because programs detect sparse files by the block count.
         let stored = attr.blocks.saturating_add(self.view.working.dirty_bytes().div_ceil(512));
-        attr.size = size;
+        // A newer version can also be another client's, whose size must wait for the invalidation.
+        attr.size = if self.is_behind(attr) { self.size_of_pages() } else { size };
         attr.blocks = size.div_ceil(512).min(stored);
         let ChangeTimes { written_at, staged_at } = self.last_commit.later(self.change_times());
         attr.mtime = written_at.unwrap_or(attr.mtime);

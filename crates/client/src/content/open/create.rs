@@ -1,7 +1,9 @@
 //! Opens new files, whether the server has created them or their create is deferred.
 
 use super::{OpenGuard, Opener, bypass_page_cache};
+use crate::client::lock_holders;
 use crate::content::file::File;
+use crate::content::file::last_commit::LastCommit;
 use crate::content::file::pages::Pages;
 use crate::metadata::Parent;
 use crate::pending::creates::PendingCreate;
@@ -30,6 +32,7 @@ impl Opener {
             return None;
         }
         self.services.client.pending.queue.admit(creds.uid, ChangeKind::Update, None).ok()?;
+        let lock_guard = lock_holders::admit(&self.services.client, vec![dir]).ok()?;
         let (creates, now) =
             (&self.services.client.pending.creates, self.services.client.clock.now());
         let _creating = creates.creation_guard();
@@ -39,6 +42,7 @@ impl Opener {
             PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now);
         (file.is_exclusive, file.position) =
             (flags.exclusive, self.services.client.pending.queue.advance());
+        file.is_under_lock = lock_guard.is_some();
         let file = Arc::new(file);
         let child = |dir: &Parent| dir.new_child(creds, reserved.ino, Kind::File, mode, at);
         let attr = creates
@@ -47,6 +51,37 @@ impl Opener {
         let (grant, fence) = (GrantId(reserved.fence.0), reserved.fence);
         let held = HeldLease { grant, fence, hold: LEASE_HOLD_MIN };
         Some(self.open_new(creds, &attr, held, flags).map(|opened| (attr, opened)))
+    }
+
+    /// Implements [`Content::is_work_sent`](crate::content::Content::is_work_sent).
+    pub(crate) fn is_work_sent(&self, ino: Ino) -> bool {
+        let client = &self.services.client;
+        let Some(file) = self.services.files.find(ino).filter(|file| file.lock().has_work()) else {
+            return true;
+        };
+        let creates = &client.pending.creates;
+        let create = creates.get(ino).filter(|it| creates.are_sent(std::slice::from_ref(it)));
+        let Some((create, mut attr)) = create.zip(client.metadata.attr(ino)) else { return false };
+        let state = file.lock();
+        // Staged times are shown until the reply, in place of any that are set later.
+        let is_plain = state.staged.atime.or(state.staged.mtime).is_none();
+        let Some(at) = state.written_at.filter(|at| is_plain && create.carries_write(*at)) else {
+            return false;
+        };
+        if state.last_commit.has_carried(at) {
+            return true;
+        }
+        state.overlay(&mut attr, client.session.first_version());
+        let carried = state.change_times();
+        drop(state);
+        // The times of the write move into the cached attributes, where a change can replace them.
+        client.metadata.change_deferred(ino, |it| (it.mtime, it.ctime) = (attr.mtime, attr.ctime));
+        attr.attr_ver += 1;
+        let mut state = file.lock();
+        if !state.last_commit.has_carried(at) {
+            state.last_commit = LastCommit::new(carried, &attr);
+        }
+        true
     }
 
     /// Opens a file that the server just created for us, with its lease if it gave one.

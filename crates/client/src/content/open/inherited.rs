@@ -30,7 +30,7 @@ impl Opener {
         flags.direct |= entry.snapshot.is_some();
         let (file, creds) = (OpenGuard::new(self, &file, flags)?.keep(), entry.creds());
         let origin = Origin { uid: creds.uid, position: 0 };
-        let handle = Handle::new(Arc::clone(&file), flags, creds, origin, None);
+        let handle = Handle::new(Arc::clone(&file), flags, creds, origin, entry.stamp(), None);
         handle.is_stale.store(table.has_loss(fh, Loss::Everything), Ordering::Relaxed);
         file.kernel_has_pages.store(true, Ordering::SeqCst);
         let mut state = file.lock();
@@ -60,7 +60,14 @@ impl Opener {
             self.services.client.unpin(file.ino, version);
             return Err(FsError::new(Code::Stale, format!("version {version} was replaced")));
         }
-        let handle = Handle::new(Arc::clone(file), *flags, creds.clone(), *origin, Some(view));
+        let handle = Handle::new(
+            Arc::clone(file),
+            *flags,
+            creds.clone(),
+            *origin,
+            handle.opener,
+            Some(view),
+        );
         self.services.files.handles.restore(fh, handle);
         Ok(())
     }

@@ -17,6 +17,7 @@ use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::view::{View, base_size};
 use crate::content::lease::LeaseRequest;
+use crate::content::lock_holders;
 use crate::content::read::prefetch::Prefetcher;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::services::Services;
@@ -199,11 +200,13 @@ impl Opener {
             self.services.dispatcher.keep_promise(&file);
         }
         let origin = self.services.client.pending.queue.origin(creds.uid, None);
-        let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), origin, snapshot);
+        let opener = lock_holders::opener(&self.services, file.ino, flags.write || flags.strict);
+        let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), origin, opener, snapshot);
         let (fh, handle) = self.services.files.handles.add(handle);
         self.services.client.table().put(handover::Kind::File.of(fh), || HandleEntry {
             snapshot: handle.snapshot.as_ref().map(|view| view.working.version()),
             ..HandleEntry::new(file.ino, creds, flags, current_request())
+                .opened_by(opener)
                 .opened_at(self.services.client.metadata.last_place(file.ino))
         });
         let working = &file.view().working;

@@ -97,7 +97,9 @@ fn regression_appender_can_only_append_after_its_lock_was_broken() {
         let rig = Rig::build(|_| {}, |_, fake| fake.lock().put(7, b"other")).await;
         let appending = OpenFlags { append: true, ..flags("w") };
         let fh = rig.content.open(&root(), Ino(7), appending).await.unwrap().fh;
-        rig.content.services.files.find(Ino(7)).unwrap().lock().lock_breaks += 1;
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
+        file.lock().losses.step(dfs_core::loss::Event::LeaseLost(Some(1)));
+        file.lock().losses.step(dfs_core::loss::Event::LeaseGranted(2));
         let writer = &rig.content.writer;
         let written = writer.write(fh, WritePosition::Offset(0), b"x", false).await;
         assert_eq!(written.unwrap_err().code, Code::Io);

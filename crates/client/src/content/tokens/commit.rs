@@ -2,20 +2,23 @@
 
 use super::file::TokenFile;
 use super::repeatable;
-use crate::client::Client;
+use crate::client::{Client, change, lock_holders};
 use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::task::{slot_or_error, try_join_all};
 use crate::metadata::Key;
+use crate::pending::queue::Guard;
 use dfs_core::access::Credentials;
 use dfs_core::extent::{self, Extent, ObjectName, Source};
 use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT};
+use dfs_core::loss::Reason;
 use dfs_core::range::Range;
 use dfs_core::stores::Stripes;
 use dfs_core::token::Run;
 use dfs_core::{Code, FsError, GrantId, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::task::JoinSet;
 
 /// Sends the commits of files in strict mode.
@@ -56,7 +59,7 @@ impl TokenCommitter {
         runs: Vec<Run>,
         durable: bool,
     ) -> Result<u64> {
-        let ino = file.ino;
+        let (ino, lock_guard) = (file.ino, self.lock_guard(file));
         let lost = || FsError::new(Code::Fenced, format!("the tokens of inode {ino} are lost"));
         let first =
             *tokens.first().filter(|_| self.client.session.has_tokens()).ok_or_else(lost)?;
@@ -84,8 +87,22 @@ impl TokenCommitter {
             client.wrote_in_strict_mode(ino, durable);
             Ok(())
         };
-        let reply = self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
-        Ok(reply.content_ver)
+        let place = self.client.pending.queue.push_waiting_update(creds.uid, Some(ino));
+        place.under_lock(lock_guard);
+        let touched = vec![Key::Attr(ino)];
+        Ok(change::run(&self.client, creds, touched, request, place, apply).await?.content_ver)
+    }
+
+    /// Fails once a program that has the file open for writing has lost a lock.
+    fn lock_guard(&self, file: &TokenFile) -> Option<Guard> {
+        let (rejections, position) =
+            (Arc::clone(&file.rejections), self.client.pending.queue.position());
+        let before = rejections.load(Ordering::SeqCst);
+        let check = move || match rejections.load(Ordering::SeqCst) == before {
+            true => Ok(()),
+            false => Err(FsError::new(Code::Io, Reason::LockLost.to_string())),
+        };
+        lock_holders::is_under_lock(&self.client, position, &[file.ino]).then(|| Guard::new(check))
     }
 
     /// Writes inline pieces as objects. Returns the version of the upload, and their extents.

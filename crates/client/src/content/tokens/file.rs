@@ -28,6 +28,8 @@ pub(crate) struct TokenFile {
     pub(super) answered: Notify,
     /// Notified when a range is no longer being fetched ahead.
     pub(super) fetched: Notify,
+    /// Counts the lost locks of programs that had it open for writing.
+    pub(super) rejections: Arc<AtomicU64>,
     pub(super) ranges: Arc<RangeLock>,
     state: Mutex<State>,
     usage: Arc<Usage>,
@@ -93,6 +95,8 @@ pub(super) struct Unsaved {
     pub(super) copy: Option<String>,
     /// Nothing was written since then.
     pub(super) is_copied: bool,
+    /// A writer has lost a lock, so it must not be committed.
+    pub(super) is_rejected: bool,
 }
 
 /// The memory that all files take, in bytes.
@@ -120,6 +124,7 @@ impl TokenFile {
             requests,
             answered,
             fetched,
+            rejections: Arc::default(),
             ranges,
             state,
             usage: Arc::clone(usage),

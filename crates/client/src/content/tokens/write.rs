@@ -14,9 +14,11 @@ use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::grant::Mode;
 use dfs_core::limits::{COMMIT_EVERY, FILE_SIZE_MAX, WRITE_BACK_MAX, WRITE_BACK_TOTAL_MAX};
+use dfs_core::loss::Reason;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result, token};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 /// Attempts at a write whose tokens keep being revoked.
@@ -114,8 +116,9 @@ impl Tokens {
         state.cache.touch(range);
         let since = state.used_at;
         let unsaved = state.unsaved.get_or_insert_with(|| {
-            let (failure, copy, is_copied) = Default::default();
-            Unsaved { writer: write.creds.clone(), since, written_at, failure, copy, is_copied }
+            let (writer, (failure, copy, is_copied, is_rejected)) =
+                (write.creds.clone(), Default::default());
+            Unsaved { writer, since, written_at, failure, copy, is_copied, is_rejected }
         });
         (unsaved.written_at, unsaved.is_copied) = (written_at, false);
         if !std::mem::replace(&mut state.has_timer, true) {
@@ -248,6 +251,15 @@ impl Tokens {
         if file.losses() > 0 { Err(lost(ino)) } else { Ok(()) }
     }
 
+    /// Stops the running commits of a file, and moves its buffered writes to the recovery area.
+    pub(crate) fn reject(self: &Arc<Self>, ino: Ino) {
+        let Some(file) = self.find(ino) else { return };
+        file.state().unsaved.iter_mut().for_each(|unsaved| unsaved.is_rejected = true);
+        file.rejections.fetch_add(1, Ordering::SeqCst);
+        let tokens = Arc::clone(self);
+        dfs_threads::spawn_on(&self.client.runtime, async move { tokens.flush(&file).await });
+    }
+
     /// Whether the inode is in use in strict mode, and one of its handles has had write-back.
     pub(crate) fn has_buffered(&self, ino: Ino) -> bool {
         self.find(ino).is_some_and(|file| file.state().buffers)
@@ -298,7 +310,11 @@ impl Tokens {
 
     /// As [`flush`](Tokens::flush), by the holder of the lock on the whole file.
     pub(super) async fn flush_locked(self: &Arc<Self>, file: &Arc<TokenFile>) -> Result<()> {
+        let is_rejected = || file.state().unsaved.as_ref().is_some_and(|it| it.is_rejected);
         loop {
+            if is_rejected() {
+                self.preserve(file, &FsError::new(Code::Io, Reason::LockLost.to_string())).await;
+            }
             let (generation, writer, under, runs) = {
                 let state = file.state();
                 let Some(unsaved) = &state.unsaved else { return Ok(()) };
@@ -310,6 +326,7 @@ impl Tokens {
             };
             let has_restarted = file.state().generation != generation;
             match error.code {
+                _ if is_rejected() => {}
                 // The tokens may have been reclaimed, but not the upload.
                 Code::Fenced | Code::Invalid if has_restarted => {}
                 Code::Fenced | Code::Stale => {

@@ -14,13 +14,13 @@ use crate::content::file::File;
 use crate::content::file::handle::{Handle, WritePosition};
 use crate::content::file::merge::WriteBack;
 use crate::content::lease::LeaseRequest;
-use crate::content::lost_locks;
 use crate::content::read::Reader;
 use crate::content::read::mappings;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::space::{CacheSpace, JOURNAL_ROOM};
+use crate::content::{lock_holders, lost_locks};
 use crate::handover::Outcome;
 use crate::interrupt;
 use crate::pending::queue::Place;
@@ -226,6 +226,7 @@ impl Writer {
             }
             self.check_quota(file, at, data.len() as u64).await?;
             handle.check_write(at).and(place.as_deref().map_or(Ok(()), Place::check))?;
+            lock_holders::check_writer(&self.services, handle)?;
             let staged = match at {
                 WritePosition::End => {
                     let _gate = file.gate.write().await;
@@ -288,6 +289,7 @@ impl Writer {
         }
         let staged = self.stage_bytes(file, off, bytes, WorkingFile::write, kill_suid);
         // The stores may have been made at any time since the open.
+        handle.opener.into_iter().for_each(|stamp| file.lock().authors.add(stamp));
         if let Some(fenced) = client.pending.queue.fenced_since(handle.origin) {
             file.lock().origin = fenced;
         }

@@ -6,6 +6,7 @@ use crate::content::commit::sqlite_journal;
 use crate::content::file::File;
 use crate::content::file::handle::{Handle, WritePosition};
 use crate::content::lease::LeaseRequest;
+use crate::content::lock_holders;
 use crate::content::lost_locks::{self, Subject};
 use crate::content::remote::system;
 use crate::content::space::JOURNAL_ROOM;
@@ -43,7 +44,10 @@ impl Writer {
                 let _turn = interrupt::wait(file.commit_queue.lock()).await?;
                 let _gate = file.gate.write().await;
                 match handle {
-                    Some(handle) => handle.check_write(WritePosition::ANY_OFFSET)?,
+                    Some(handle) => {
+                        handle.check_write(WritePosition::ANY_OFFSET)?;
+                        lock_holders::check_writer(&self.services, handle)?;
+                    }
                     None => lost_locks::check(&self.services, &subject)?,
                 }
                 if !self.begin_change(file, kill_suid) {

@@ -3,12 +3,15 @@
 //!
 //! The lock on the fences is taken after that of the queue or of a file, and before the journal's.
 
-use super::{CANCELLED, Queue, lost_lock};
+use super::{Queue, Record as Queued};
 use crate::pending::journal::{Record, Slot};
 use dfs_core::change_queue::{ChangeKind, Fences};
+use dfs_core::loss::{Author, Stamp};
 use dfs_core::{Code, FsError, Result};
 use parking_lot::MutexGuard;
 use std::collections::BTreeMap;
+
+const CANCELLED: &str = "cancelled because the server refused an earlier change";
 
 tokio::task_local! {
     static CURRENT: CallStart;
@@ -21,16 +24,28 @@ pub struct CallStart {
     pub(crate) position: u64,
     /// The kernel's ID of the request, if the kernel may send it again to a successor; else 0.
     request: u64,
+    author: Option<Author>,
 }
 
 impl CallStart {
     pub(crate) fn at(position: u64) -> CallStart {
-        CallStart { position, request: 0 }
+        CallStart { position, request: 0, author: None }
     }
 
     /// The same moment, for the kernel's request with this ID. The handover table gets its outcome.
     pub fn of_request(self, request: u64) -> CallStart {
         CallStart { request, ..self }
+    }
+
+    /// The same moment, for a call of this local user and thread; 0 is an unknown thread. If its
+    /// program loses an exclusive lock, its changes in the lock's directory fail.
+    pub fn of_thread(self, uid: u32, thread: u32) -> CallStart {
+        CallStart { author: Some(Author { uid: Some(uid), thread }), ..self }
+    }
+
+    /// The same moment, for a request that no program has made, such as a write-back of pages.
+    pub fn without_thread(self) -> CallStart {
+        CallStart { author: None, ..self }
     }
 
     /// Runs a request of this system call.
@@ -132,13 +147,37 @@ impl Queue {
         !fences.recorded.is_empty()
     }
 
+    /// The position of the oldest change in the queue.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        let made_at = |(number, own): (u64, &Queued<super::Entry>)| {
+            own.value.sending.made_at.unwrap_or(number - 1)
+        };
+        self.entries.lock().records().map(made_at).min()
+    }
+
     pub(crate) fn fences(&self) -> MutexGuard<'_, FenceState> {
         self.fences.lock()
     }
 }
 
+/// The error of a change that the refusal of an earlier one has cancelled.
+pub(in crate::pending) fn cancellation(cause: &FsError) -> FsError {
+    FsError::new(Code::Io, format!("{CANCELLED}: {cause}"))
+}
+
+/// The error of a change that was made under a lost lock.
+pub(crate) fn lost_lock() -> FsError {
+    cancellation(&FsError::new(Code::Exists, "another client created the name"))
+}
+
 fn call_position() -> Option<u64> {
     CURRENT.try_with(|start| start.position).ok()
+}
+
+/// The stamp of the current call, if it has an author.
+pub(crate) fn current_stamp() -> Option<Stamp> {
+    let start = CURRENT.try_with(|start| *start).ok()?;
+    Some(Stamp { author: start.author?, position: start.position })
 }
 
 /// The ID that [`CallStart::of_request`] has given to the current request, or 0.
@@ -146,11 +185,11 @@ pub(crate) fn current_request() -> u64 {
     CURRENT.try_with(|start| start.request).unwrap_or(0)
 }
 
-/// Makes `task` a part of the current request, if that has an ID.
+/// Makes `task` a part of the current request, if that has an ID or an author.
 pub(crate) fn within_request<F: Future>(task: F) -> impl Future<Output = F::Output> {
     let (start, task) = (CURRENT.try_with(|start| *start).ok(), Box::pin(task));
     async move {
-        match start.filter(|start| start.request != 0) {
+        match start.filter(|start| start.request != 0 || start.author.is_some()) {
             Some(start) => start.scope(task).await,
             None => task.await,
         }

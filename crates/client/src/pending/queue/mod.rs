@@ -6,6 +6,8 @@
 pub(crate) mod fences;
 mod guard;
 
+pub(super) use fences::cancellation;
+pub(crate) use fences::lost_lock;
 pub(crate) use guard::Guard;
 
 use super::journal::{self, Journal, Slot};
@@ -22,8 +24,6 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
-
-const CANCELLED: &str = "cancelled because the server refused an earlier change";
 
 /// The queue of one client.
 #[derive(Debug, Default)]
@@ -66,6 +66,8 @@ struct Entry {
     slot: Option<Slot>,
     cancelled: Option<FsError>,
     guard: Option<Guard>,
+    /// They fail if the program that has made it loses a lock.
+    lock_guards: Vec<Guard>,
 }
 
 impl Entry {
@@ -154,7 +156,8 @@ impl Queue {
         let cancelled = self.admit(change.uid, change.kind, sending.made_at).err();
         let is_journaled = stage != Stage::Waiting;
         let (number, request) = (self.advance(), fences::current_request());
-        let value = Entry { sending, is_journaled, request, slot: None, cancelled, guard: None };
+        let (slot, guard, lock_guards) = Default::default();
+        let value = Entry { sending, is_journaled, request, slot, cancelled, guard, lock_guards };
         entries.push(number, Record { change, stage, value });
         Arc::new(Place { queue: Arc::clone(self), number })
     }
@@ -220,15 +223,32 @@ impl Place {
         self
     }
 
-    /// Adds the change's precondition to an attempt. Errors: those of its guard.
-    pub(crate) fn state_precondition(&self, caller: &mut Caller, last_lapse: u64) -> Result<()> {
-        let guard = self.with(|own| {
+    /// Adds the guard of a change in the directory of an exclusive lock. Call it before `record`.
+    pub(crate) fn under_lock(&self, guard: Option<Guard>) {
+        guard.into_iter().for_each(|guard| self.with(|own| own.value.lock_guards.push(guard)));
+    }
+
+    /// Adds the change's precondition to an attempt. Errors: those of its guards.
+    ///
+    /// Under a lock, it returns the caller to send in place of the journaled one. The server
+    /// refuses that after another lapse, whereas the next daemon must decide for itself.
+    pub(crate) fn state_precondition(
+        &self,
+        caller: &mut Caller,
+        last_lapse: u64,
+    ) -> Result<Option<Caller>> {
+        let (guard, lock_guards) = self.with(|own| {
             (caller.expected_version, caller.last_lapse) = own.value.sending.precondition;
-            own.value.guard.clone()
+            (own.value.guard.clone(), own.value.lock_guards.clone())
         });
-        let Some(guard) = guard else { return Ok(()) };
-        (caller.guarded, caller.last_lapse) = (true, last_lapse);
-        guard.check()
+        guard.iter().chain(&lock_guards).try_for_each(Guard::check)?;
+        if guard.is_some() {
+            (caller.guarded, caller.last_lapse) = (true, last_lapse);
+        }
+        // The precondition of a late change needs the same field for the earlier lapse.
+        let is_late = caller.expected_version != 0 && caller.last_lapse != last_lapse;
+        let is_checked = !lock_guards.is_empty() && !is_late;
+        Ok(is_checked.then(|| Caller { guarded: true, last_lapse, ..caller.clone() }))
     }
 
     /// Acknowledges a local change if it was just sent directly.
@@ -247,7 +267,8 @@ impl Place {
             let is_awaited = !entry.is_journaled && entry.request != 0;
             let (kernel_request, is_first) = (entry.request, entry.slot.is_none());
             let mut write = |request| {
-                let record = journal::Record::of_request(number, change, request);
+                let mut record = journal::Record::of_request(number, change, request);
+                record.is_under_lock = !entry.lock_guards.is_empty();
                 journal.write(&mut entry.slot, record.for_kernel(kernel_request, is_awaited))
             };
             let is_recorded = match entry.cancelled {
@@ -342,9 +363,10 @@ impl Place {
             if own.stage == Stage::Acknowledged && own.change.loses_lock(error.code) {
                 self.queue.record_fence(&mut fences, own.change.uid);
             }
+            let cause = own.value.cancelled.clone().unwrap_or_else(|| cancellation(error));
             let since = own.value.sending.made_at.unwrap_or(self.number)..self.queue.advance();
             for entry in entries.refuse(self.number, error.code, since, &mut fences.all) {
-                entry.cancelled.get_or_insert_with(|| cancellation(error));
+                entry.cancelled.get_or_insert_with(|| cause.clone());
                 journal.clear(entry.slot.take());
             }
         }
@@ -364,24 +386,6 @@ impl Drop for Place {
         self.queue.entries.lock().remove(self.number);
         self.queue.changed.notify_waiters();
     }
-}
-
-/// The error of a change that the refusal of an earlier one has cancelled.
-pub(super) fn cancellation(cause: &FsError) -> FsError {
-    match is_cancellation(cause) {
-        true => cause.clone(),
-        false => FsError::new(Code::Io, format!("{CANCELLED}: {cause}")),
-    }
-}
-
-/// The error of a change that was made under a lost lock.
-pub(crate) fn lost_lock() -> FsError {
-    cancellation(&FsError::new(Code::Exists, "another client created the name"))
-}
-
-/// Whether the queue has cancelled the change that failed with `error`.
-pub(crate) fn is_cancellation(error: &FsError) -> bool {
-    error.message.starts_with(CANCELLED)
 }
 
 #[cfg(test)]

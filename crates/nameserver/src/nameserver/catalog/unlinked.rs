@@ -7,7 +7,7 @@ use super::{Catalog, accounts_of_file};
 use crate::storage::metadata::Read;
 use dfs_core::attr::Attr;
 use dfs_core::quota::{Account, Enforcement, Usage};
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{FsError, Ino, Result};
 use std::collections::BTreeMap;
 
 /// Ends the message of a refusal that other files cause. Only this tells a user where the room is.
@@ -22,6 +22,8 @@ pub(in crate::nameserver) struct Charge(Vec<Account>, i64);
 pub(in crate::nameserver) struct Unlinked {
     files: BTreeMap<Ino, Charge>,
     totals: BTreeMap<Account, i128>,
+    /// Counts the refusals that the close of another file can end.
+    pub(in crate::nameserver) refusals: u64,
 }
 
 impl Unlinked {
@@ -54,20 +56,16 @@ impl Unlinked {
     }
 }
 
-/// Whether the close of another file can end this refusal.
-pub(in crate::nameserver) fn is_caused_by_others(error: &FsError) -> bool {
-    error.code == Code::QuotaExceeded && error.message.ends_with(BY_OTHERS)
-}
-
 impl Catalog {
     /// Fails with `QuotaExceeded` unless a file without a name may grow to a total of `bytes`.
     pub(super) fn admit_unlinked(&self, ino: Ino, accounts: &[Account], bytes: i64) -> Result<()> {
         self.admit(accounts, |_, _| bytes)?;
-        let unlinked = self.unlinked();
+        let mut unlinked = self.unlinked();
         let total =
             |account: &Account, _| unlinked.bytes_of_others(ino, account).saturating_add(bytes);
-        self.admit(accounts, total)
-            .map_err(|error| FsError::new(error.code, error.message + BY_OTHERS))
+        let admitted = self.admit(accounts, total);
+        unlinked.refusals += u64::from(admitted.is_err());
+        admitted.map_err(|error| FsError::new(error.code, error.message + BY_OTHERS))
     }
 
     /// The charge of a file after it has changed from `old` to `new`. Fails with `QuotaExceeded`.

@@ -73,7 +73,7 @@ impl UploadManager {
         {
             // The commit is exact. This only saves an upload that cannot fit.
             let growth = bytes.saturating_sub(row.attr.blocks.saturating_mul(512)).cast_signed();
-            let (state, mut closes) = (&*self.state, CloseWait::default());
+            let (state, mut closes) = (&*self.state, CloseWait::new(&self.state));
             while let Err(error) = state.catalog.check_growth(&*state.store, &row.attr, growth) {
                 Box::pin(closes.before_retry(state, error)).await?;
             }

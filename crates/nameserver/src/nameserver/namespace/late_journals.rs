@@ -67,7 +67,7 @@ fn database_of(state: &State, caller: &Caller, journal: Ino) -> Result<Option<At
     for entry in state.store.names_of(journal)? {
         if let Some(Ok(name)) = sqlite::database_of_journal(entry.name.as_bytes()).map(Name::new) {
             let found = resolve::lookup(&state.context(&root), &*state.store, entry.dir, &name)?;
-            return Ok(found.filter(|attr| attr.kind == Kind::File));
+            return Ok(found.filter(|it| it.kind == Kind::File && sqlite::may_be_database(it.size)));
         }
     }
     Ok(None)

@@ -162,7 +162,7 @@ impl Mutator {
     }
 
     async fn execute(self: &Arc<Self>, caller: &Caller, mutation: &Mutation) -> Result<Applied> {
-        let (mut plans, mut closes) = (0, CloseWait::default());
+        let (mut plans, mut closes) = (0, CloseWait::new(&self.state));
         while plans < REPLANS {
             match self.attempt(caller, mutation).await {
                 Ok(Some(answer)) => return Ok(answer),

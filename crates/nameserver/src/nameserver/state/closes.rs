@@ -2,26 +2,35 @@
 //! temporary file must not exceed a quota only because that report is still on its way.
 
 use super::State;
-use crate::nameserver::catalog::unlinked::is_caused_by_others;
 use dfs_core::limits::ORPHAN_SETTLED;
-use dfs_core::{FsError, Result, session};
+use dfs_core::{Code, FsError, Result, session};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL: Duration = Duration::from_millis(100);
 
 /// Decides whether to repeat a refused call.
-#[derive(Default)]
-pub(in crate::nameserver) struct CloseWait(Option<Instant>);
+pub(in crate::nameserver) struct CloseWait {
+    since: Option<Instant>,
+    /// The refusals that open files had caused before the last attempt. One of a concurrent call
+    /// only causes another attempt.
+    refusals: u64,
+}
 
 impl CloseWait {
+    /// Call it before the first attempt.
+    pub fn new(state: &State) -> CloseWait {
+        CloseWait { since: None, refusals: state.catalog.unlinked().refusals }
+    }
+
     /// Fails with `error` unless another attempt can succeed. Pauses if no file was closed yet.
     pub async fn before_retry(&mut self, state: &State, error: FsError) -> Result<()> {
-        if !is_caused_by_others(&error) {
+        let earlier = std::mem::replace(&mut self.refusals, state.catalog.unlinked().refusals);
+        if error.code != Code::QuotaExceeded || earlier == self.refusals {
             return Err(error);
         }
         if !state.release_closed() {
-            if self.0.get_or_insert_with(Instant::now).elapsed() >= ORPHAN_SETTLED {
+            if self.since.get_or_insert_with(Instant::now).elapsed() >= ORPHAN_SETTLED {
                 return Err(error);
             }
             sleep(POLL).await;

@@ -20,6 +20,7 @@ use crate::handover;
 use crate::pending::queue::lost_lock;
 use crate::types::OpenFlags;
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::loss::Cause;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, Fence, FsError, Ino, Result, sqlite};
@@ -312,9 +313,9 @@ impl FileTable {
         self.find(attr.ino).is_some_and(|file| file.lock().is_behind(attr))
     }
 
-    /// How often the record locks of an open file were lost.
+    /// A number that changes whenever the record locks of an open file are lost.
     pub(crate) fn lock_losses(&self, ino: Ino) -> u64 {
-        self.find(ino).map_or(0, |file| file.lock().lock_losses)
+        self.find(ino).map_or(0, |file| file.lock().losses.latest(Cause::Locks))
     }
 
     /// Whether an open file without a name may get one.

@@ -2,6 +2,7 @@
 
 use super::FileTable;
 use crate::content::file::State;
+use dfs_core::loss::Cause;
 use dfs_core::time::Timestamp;
 use dfs_core::{FsError, Ino};
 use dfs_proto::v1::UnsavedFile;
@@ -19,7 +20,8 @@ impl FileTable {
         for file in self.all() {
             let state = file.lock();
             // Lost bytes stay in the working file until the recovery area has them.
-            if !(state.has_work() || state.losses > 0 && state.view.working.has_work()) {
+            let has_lost = state.losses.latest(Cause::Data) > 0;
+            if !(state.has_work() || has_lost && state.view.working.has_work()) {
                 continue;
             }
             let about = self.describe(file.ino, self.working_since(&state));
