@@ -1,5 +1,7 @@
 //! Converts attributes, file types, times, flags and errors between `dfs-core` and `fuser`.
 
+mod sizes;
+
 use dfs_core::access::{Acl, OwnerMap, is_acl};
 use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode, SetAttr, SetTime};
 use dfs_core::reused::Reused;
@@ -7,6 +9,7 @@ use dfs_core::time::Timestamp;
 use dfs_core::{FsError, Ino};
 use fuser::{Errno, FileAttr, FileType, Generation as Reuse, INodeNo, TimeOrNow};
 use parking_lot::RwLock;
+use sizes::SizeBounds;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,6 +33,7 @@ pub struct IdMap {
     root: Ino,
     owners: Owners,
     reused: Arc<RwLock<Reused>>,
+    sizes: Arc<SizeBounds>,
 }
 
 /// Returns the current map of users and groups, which follows the groups of the account.
@@ -45,7 +49,13 @@ impl fmt::Debug for Owners {
 impl IdMap {
     /// For a mount whose root directory is `root`.
     pub fn new(root: Ino, owners: Option<OwnerMap>) -> IdMap {
-        IdMap { root, owners: Owners(Arc::new(move || owners.clone())), reused: Arc::default() }
+        let (reused, sizes) = Default::default();
+        IdMap { root, owners: Owners(Arc::new(move || owners.clone())), reused, sizes }
+    }
+
+    /// The sizes that the kernel may have.
+    pub(crate) fn sizes(&self) -> &Arc<SizeBounds> {
+        &self.sizes
     }
 
     /// Takes the map of users and groups from `current` at each use.
@@ -89,8 +99,12 @@ impl IdMap {
         if ino == INodeNo::ROOT { self.root } else { self.reused.read().from_kernel(ino.0) }
     }
 
-    /// Converts attributes for the kernel.
+    /// Converts attributes for the kernel, and records that it may adopt their size.
     pub fn file_attr(&self, attr: &Attr) -> FileAttr {
+        // The kernel ignores attributes with an impossible size.
+        if attr.kind == Kind::File && i64::try_from(attr.size).is_ok() {
+            self.sizes.raise(attr.ino, attr.size);
+        }
         let (uid, gid) = match self.owners() {
             Some(owners) => owners.to_local(attr.uid, attr.gid),
             None => (attr.uid, attr.gid),

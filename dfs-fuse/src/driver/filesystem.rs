@@ -1,6 +1,6 @@
 //! Implements fuser's trait by dispatching each operation to its module.
 
-use super::{Driver, connect, data, dirs, handles, inodes, locks, names, xattr};
+use super::{Driver, connect, data, dirs, handles, inodes, locks, names, size_probe, xattr};
 use crate::attr::{self, set_time};
 use dfs_core::attr::{MODE_MASK, SetAttr};
 use dfs_core::lock::Kind;
@@ -17,6 +17,7 @@ impl Filesystem for Driver {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         connect::configure(config, &self.vfs);
         self.resends.iter_mut().for_each(|resends| resends.connected(config));
+        self.short_reads.take_if(|_| config.kernel_abi() < size_probe::KERNEL_MIN);
         if !self.backings.offer(config) {
             self.vfs.stop_passthrough();
         }
@@ -35,6 +36,7 @@ impl Filesystem for Driver {
     fn forget(&self, _: &Request, ino: INodeNo, nlookup: u64) {
         let ino = self.numbers.from_kernel(ino);
         self.recent_inodes.left(ino);
+        self.numbers.sizes().forget(ino);
         self.known.iter().for_each(|known| known.forget(ino, nlookup));
         self.vfs.forget(ino, nlookup);
     }
@@ -449,7 +451,7 @@ impl Filesystem for Driver {
         ino_in: INodeNo,
         fh_in: FileHandle,
         offset_in: u64,
-        _ino_out: INodeNo,
+        ino_out: INodeNo,
         fh_out: FileHandle,
         offset_out: u64,
         len: u64,
@@ -458,6 +460,7 @@ impl Filesystem for Driver {
     ) {
         let from = data::End { fh: fh_in.0, off: offset_in };
         let to = data::End { fh: fh_out.0, off: offset_out };
-        data::copy(self.call("copy_file_range", req, ino_in), from, to, len, reply);
+        let target = self.numbers.from_kernel(ino_out);
+        data::copy(self.call("copy_file_range", req, ino_in), from, to, target, len, reply);
     }
 }

@@ -35,7 +35,10 @@ pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
     let (vfs, ino, flags) = (call.vfs(), call.ino, flags::open(bits));
     let (answering, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
     let (locks, times) = (call.driver.lock_owners.clone(), call.driver.relative_times.clone());
+    let has_no_readers = || !vfs.client().is_open(ino);
+    let emptied = (flags.truncate && has_no_readers()).then(|| call.driver.numbers.sizes().clone());
     let send_reply = move |reply, mut opened: Opened| {
+        emptied.inspect(|sizes| sizes.emptied(ino));
         times.opened(ino);
         opened.flush |= locks.need_flush(ino);
         passthrough::send_reply(&answering, &backings, op, ino, reply, &opened);

@@ -3,7 +3,7 @@
 use super::EntryBuilder;
 use super::call::{Call, Fail};
 use super::passthrough::{self, OpenReply};
-use super::{flags, replayed};
+use super::{flags, replayed, short_reads};
 use crate::attr::{self, NO_ATTR, NO_REUSE};
 use crate::events::Answer;
 use dfs_client::vfs::{Entry, Found, Opened, Resent};
@@ -26,6 +26,7 @@ const CREATE_TRIES: usize = 64;
 const UNNAMED: &[u8] = b".dfs-unnamed";
 
 pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
+    let Some(reply) = short_reads::lookup(&call, name, reply) else { return };
     if let Some(answer) = replayed::answer(&call, name.as_bytes()) {
         return replayed::lookup(call, name.as_bytes(), answer, reply);
     }

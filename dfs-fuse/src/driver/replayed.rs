@@ -111,8 +111,19 @@ pub(super) fn setattr(mut call: Call<'_>, reply: ReplyAttr) {
     }
     call.op = "getattr";
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
-    call.serve(reply, async move { vfs.getattr(ino, None).await }, move |reply, entry| {
+    let (reads, tid) = (call.driver.short_reads.clone(), call.tid);
+    let short_reads = reads.clone();
+    let work = async move {
+        match short_reads {
+            Some(reads) => reads.stable_entry(ino).await,
+            None => Ok((vfs.getattr(ino, None).await?, None)),
+        }
+    };
+    call.serve(reply, work, move |reply, (entry, stable)| {
         reply.attr(&Duration::ZERO, &numbers.file_attr(&entry.attr));
+        if let Some((reads, stable)) = reads.zip(stable) {
+            reads.release(stable, tid);
+        }
     });
 }
 

@@ -136,6 +136,14 @@ impl KnownNames {
         self.changed.notify_all();
     }
 
+    /// Records a reply that gives the kernel one more reference, without a lasting name.
+    pub(crate) fn add_reference(&self, ino: Ino) {
+        let mut tables = self.tables.lock();
+        let Some(inode) = tables.inodes.get_mut(&ino) else { return };
+        inode.references += 1;
+        tables.share(ino);
+    }
+
     /// Records that the kernel has dropped references.
     pub(crate) fn forget(&self, ino: Ino, count: u64) {
         let mut tables = self.tables.lock();

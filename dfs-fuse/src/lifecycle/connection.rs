@@ -46,6 +46,7 @@ impl Connection {
             apply_options(args, &vfs);
             let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?
                 .for_person(person)
+                .mounted_on(mountpoint, shutdown.notifier.clone())
                 .with_events(events.clone());
             let (numbers, recent_inodes) = driver.entry_builder().parts();
             let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());

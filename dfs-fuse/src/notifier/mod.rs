@@ -11,7 +11,8 @@
 //! | 3 | none | | attributes, epoch | `quick` | everybody |
 //!
 //! A path lookup takes the same locks as any program. It has its own thread, and no request waits
-//! for it.
+//! for it. The exception is a read at the end of a truncated file (`driver/short_reads.rs`), whose
+//! waits are limited for that reason.
 //!
 //! If a batch of entries is not finished after [`BLOCKED`], `quick` raises the epoch, which makes
 //! the kernel revalidate every entry, and the batch counts as done. Kernels before Linux 6.16 have
@@ -99,6 +100,24 @@ impl Notifier {
         self.threads.serve("dfs-notify", async move { quick.run_quick().await })?;
         self.threads.serve("dfs-notify-slow", async move { slow.run_slow().await })?;
         Ok(())
+    }
+
+    /// Like [`forget_pages`](KernelCache::forget_pages), without waiting for the earlier ranges of
+    /// the inode, which may be blocked by the caller's pages.
+    pub(crate) fn forget_pages_unqueued(
+        &self,
+        ino: Ino,
+        range: Range,
+        done: impl FnOnce() + Send + 'static,
+    ) -> std::io::Result<()> {
+        let shared = self.shared.clone();
+        let forget = async move {
+            if let Some(sink) = shared.sink.get() {
+                sink.pages(ino, range).await;
+            }
+            done();
+        };
+        self.threads.serve("dfs-notify-pages", forget).map(drop)
     }
 
     /// Stops the threads after the unmount and completes all queued work. Does not join them,

@@ -194,6 +194,7 @@ impl Sink for Device {
     }
 
     fn give(&self, ino: Ino, bytes: &[u8]) -> bool {
+        self.numbers.sizes().raise(ino, bytes.len() as u64);
         let given = self.notifier.store(self.numbers.to_kernel(ino), 0, bytes);
         let taken = given.is_ok();
         report("given pages", given);

@@ -127,6 +127,11 @@ pub fn was_killed(tid: u32) -> bool {
     killed_by(&stat(tid)).is_some()
 }
 
+/// The scheduling state of a thread, such as `R` for runnable; `None` if it is gone.
+pub(crate) fn state(tid: u32) -> Option<char> {
+    stat(tid).rsplit_once(')')?.1.trim_start().chars().next()
+}
+
 /// The number of the system call in which a 64-bit thread sleeps, if that is visible.
 pub(crate) fn system_call(tid: u32) -> Option<std::ffi::c_long> {
     let line = std::fs::read_to_string(format!("/proc/{tid}/syscall")).ok()?;

@@ -1,6 +1,7 @@
 //! Reading files, and finding data in them.
 
-use super::{Seek, Vfs};
+use super::{Seek, SizeGuard, Vfs};
+use dfs_core::attr::Attr;
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 
@@ -29,6 +30,33 @@ impl Vfs {
         match self.strict.has(fh) {
             true => self.size_strict(ino).await,
             false => self.content.size(fh),
+        }
+    }
+
+    /// Like [`size`](Vfs::size), for the version that [`read_pages`](Vfs::read_pages) reads.
+    #[doc(hidden)]
+    pub async fn size_for_pages(&self, ino: Ino, fh: u64) -> Result<u64> {
+        if self.strict.has(fh) {
+            return self.size_strict(ino).await;
+        }
+        let handle = self.content.services.files.handles.get(fh)?;
+        Ok(handle.view_of_pages(Range::new(0, 0)).working.size())
+    }
+
+    /// Reports at most `size` for an open file, until the guard is dropped and the outdated pages
+    /// are gone. Local changes can still extend it.
+    #[doc(hidden)]
+    pub fn limit_size(&self, ino: Ino, size: u64) -> SizeGuard {
+        let file = self.content.services.files.find(ino);
+        file.map(|file| SizeGuard::new(&file, size)).unwrap_or_default()
+    }
+
+    /// Reports the size in `attr` until the guard is dropped. `None` if it is already outdated.
+    #[doc(hidden)]
+    pub fn keep_size(&self, attr: &Attr) -> Option<SizeGuard> {
+        match self.content.services.files.find(attr.ino) {
+            Some(file) => SizeGuard::at(&file, attr.size),
+            None => Some(SizeGuard::default()),
         }
     }
 

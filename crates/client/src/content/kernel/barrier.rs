@@ -15,6 +15,37 @@ use dfs_core::attr::Attr;
 use dfs_core::range::Range;
 use std::sync::Arc;
 
+/// Keeps the size that the kernel is given for a file, like an invalidation in flight.
+#[derive(Default)]
+pub struct SizeGuard(Option<Arc<File>>);
+
+impl SizeGuard {
+    /// Keeps the present size, but at most `limit`.
+    pub(crate) fn new(file: &Arc<File>, limit: u64) -> SizeGuard {
+        file.lock().begin_invalidations(1, limit);
+        SizeGuard(Some(Arc::clone(file)))
+    }
+
+    /// Keeps `size`. `None` if the file's readers are moving to another size or version.
+    pub(crate) fn at(file: &Arc<File>, size: u64) -> Option<SizeGuard> {
+        let mut state = file.lock();
+        if state.has_readers() && (state.invalidations > 0 || state.size_of_pages() != size) {
+            return None;
+        }
+        state.begin_invalidations(1, u64::MAX);
+        Some(SizeGuard(Some(Arc::clone(file))))
+    }
+}
+
+impl Drop for SizeGuard {
+    fn drop(&mut self) {
+        if let Some(file) = &self.0 {
+            file.lock().invalidations -= 1;
+            file.changed.notify_waiters();
+        }
+    }
+}
+
 impl PageCache {
     /// Invalidates the kernel's attributes and its pages from `off` on, in the background.
     pub(crate) fn invalidate(&self, file: &Arc<File>, off: u64) {
@@ -29,7 +60,7 @@ impl PageCache {
     /// Likewise, for a file that stays on its version.
     pub(crate) fn invalidate_unchanged(&self, file: &Arc<File>, range: Range) {
         let mut state = file.lock();
-        (state.shown_size, state.pages) = (state.size_of_pages(), state.pages.some());
+        state.pages = state.pages.some();
         drop(state);
         self.invalidate_range(file, range);
     }
@@ -66,7 +97,7 @@ impl PageCache {
         marks: impl Send + Sync + 'static,
     ) {
         let marks = Arc::new(marks);
-        file.lock().invalidations += 2;
+        file.lock().begin_invalidations(2, u64::MAX);
         let done = || {
             let (file, marks) = (Arc::clone(file), Arc::clone(&marks));
             Box::new(move || {
@@ -82,6 +113,12 @@ impl PageCache {
 }
 
 impl State {
+    /// Counts invalidations. Until they end, the file has its present size, but at most `limit`.
+    fn begin_invalidations(&mut self, count: u32, limit: u64) {
+        self.shown_size = self.size_of_pages().min(limit);
+        self.invalidations += count;
+    }
+
     /// Whether `attr` cannot be shown yet to programs that have the file open.
     pub(crate) fn is_behind(&self, attr: &Attr) -> bool {
         let ours = self.machine.committable().is_some() || self.machine.is_dirty();

@@ -7,6 +7,8 @@ mod barrier;
 pub(super) mod passthrough;
 mod preload;
 
+pub use barrier::SizeGuard;
+
 use crate::client::Client;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

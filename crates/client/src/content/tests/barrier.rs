@@ -3,6 +3,7 @@
 use super::rig::{Rig, flags, root, run};
 use crate::client::ContentHooks;
 use crate::config::Config;
+use crate::content::SizeGuard;
 use crate::kernel::{KernelCache, StaleEntry};
 use crate::types::RecordLock;
 use dfs_core::lock::Kind;
@@ -97,6 +98,31 @@ fn regression_record_lock_waits_for_the_invalidation_of_the_old_version() {
         let file = rig.content.services.files.find(Ino(7)).unwrap();
         // The file is on the new version before the lock's owner reads.
         assert_eq!(file.view().working.version(), attr.content_ver);
+    });
+}
+
+#[test]
+fn regression_old_size_is_shown_until_its_pages_are_dropped_even_in_outdated_attributes() {
+    run(async {
+        let kernel = Arc::new(SlowKernel::default());
+        let rig = rig_with_reader(&kernel).await;
+        let outdated = rig.fake.lock().attr(7);
+        rig.publish(7, b"third, which is the longest");
+        let current = rig.fake.lock().attr(7);
+        let file = rig.content.revalidator.current(&root(), Ino(7), true, 0).await.unwrap();
+        let shown = || {
+            [outdated.clone(), current.clone()].map(|mut attr| {
+                rig.content.overlay(&mut attr);
+                attr.size
+            })
+        };
+        assert_eq!(shown(), [5, 5]);
+        assert!(SizeGuard::at(&file, 5).is_none());
+        let guard = SizeGuard::new(&file, 3);
+        kernel.resume();
+        assert_eq!(shown(), [3, 3]);
+        drop(guard);
+        assert_eq!(shown(), [current.size; 2]);
     });
 }
 
