@@ -2,7 +2,7 @@
 
 use crate::v1::{FileEvent, FileEventKind};
 use dfs_core::Ino;
-use dfs_core::event::{Action, Event, Link};
+use dfs_core::event::{Action, Event, Link, Notice};
 use dfs_core::name::Name;
 
 /// The message for an event.
@@ -23,6 +23,29 @@ pub fn to_wire(event: &Event) -> FileEvent {
         is_directory: event.is_directory,
         to_dir: to.map_or(0, |to| to.dir.0),
         to_name: to.map(name).unwrap_or_default(),
+        is_finished: false,
+    }
+}
+
+/// The message for a client with `GetEventsReq.wants_closes`.
+#[doc(hidden)]
+pub fn notice_to_wire(Notice { event, is_finished }: &Notice) -> FileEvent {
+    let kind = match event.action {
+        Action::Written if *is_finished => FileEventKind::Closed,
+        Action::Written => FileEventKind::Modified,
+        _ => return FileEvent { is_finished: *is_finished, ..to_wire(event) },
+    };
+    FileEvent { kind: kind.into(), ..to_wire(event) }
+}
+
+/// The notices of a message. A write that an earlier server reports is followed by a close.
+#[doc(hidden)]
+pub fn notices_from_wire(message: &FileEvent) -> Vec<Notice> {
+    let Some(event) = from_wire(message) else { return Vec::new() };
+    let notice = |is_finished| Notice { event: event.clone(), is_finished };
+    match message.kind() {
+        FileEventKind::Written => vec![notice(false), notice(true)],
+        kind => vec![notice(kind == FileEventKind::Closed || message.is_finished)],
     }
 }
 
@@ -34,7 +57,7 @@ pub fn from_wire(event: &FileEvent) -> Option<Event> {
         FileEventKind::Created => Action::Created,
         FileEventKind::Removed => Action::Removed,
         FileEventKind::Moved => Action::MovedTo(link(event.to_dir, &event.to_name)?),
-        FileEventKind::Written => Action::Written,
+        FileEventKind::Written | FileEventKind::Modified | FileEventKind::Closed => Action::Written,
         FileEventKind::Changed => Action::Changed,
     };
     let (ino, is_directory) = (Ino(event.ino), event.is_directory);

@@ -1,5 +1,6 @@
 //! `-o events`: inotify events for the changes of other mounts.
 
+mod closes;
 mod watchers;
 
 use dfs_tests::mount::Mount;
@@ -14,7 +15,7 @@ use rand::RngExt;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_secs(60);
@@ -33,18 +34,43 @@ impl Watch {
         Watch(inotify)
     }
 
-    /// Waits for the event `last`, and returns all up to it.
-    fn until(&self, last: &str) -> String {
-        let mut seen = Vec::new();
-        wait::until_true(STEP, last, || {
-            for event in self.0.read_events().unwrap_or_default() {
+    /// Adds the new events. One `MODIFY` stands for any number in a row.
+    fn read_into(&self, seen: &mut Vec<String>) {
+        while let Ok(events) = self.0.read_events() {
+            for event in events {
                 let kinds = event.mask.iter_names().map(|(name, _)| &name[3..]);
                 let name = event.name.unwrap_or(".".into());
                 seen.push(format!("{} {}", name.display(), Vec::from_iter(kinds).join("+")));
             }
+        }
+        seen.dedup_by(|next, last| next == last && next.ends_with(" MODIFY"));
+    }
+
+    /// Waits for the event `last`, and returns all up to it.
+    fn until(&self, last: &str) -> String {
+        let mut seen = Vec::new();
+        wait::until_true(STEP, last, || {
+            self.read_into(&mut seen);
             seen.iter().any(|event| event == last)
         });
         seen.join(", ")
+    }
+
+    /// Waits until the events are `enough`, because a close is reported in the background. Adds
+    /// all others that the server has by then, which precede a change of `writer` in `w`.
+    fn settle(&self, writer: &Mount, enough: impl Fn(&[String]) -> bool) -> String {
+        let (mut seen, deadline) = (Vec::new(), Instant::now() + STEP);
+        wait::until_true(2 * STEP, "the events arrive", || {
+            self.read_into(&mut seen);
+            enough(&seen) || Instant::now() > deadline
+        });
+        shell::script(STEP, writer.path(), "sync . w; mkdir w/end; rmdir w/end");
+        seen.push(self.until("end DELETE+ISDIR"));
+        seen.join(", ")
+            .split(", ")
+            .filter(|it| !it.starts_with("end "))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -52,14 +78,11 @@ fn watcher(w: &World, server: &Server) -> Mount {
     w.mount_builder(server, "watcher").option("events").start()
 }
 
-/// Runs a script on `writer`, and returns the events until its end.
-fn events_of(watch: &Watch, writer: &Mount, script: &str) -> String {
-    shell::script(STEP, writer.path(), &format!("{script}; sync . w; mkdir w/end; rmdir w/end"));
-    watch.until("end DELETE+ISDIR").replace(", end CREATE+ISDIR, end DELETE+ISDIR", "")
-}
-
+/// Runs a script on `writer`, and requires exactly these events.
 fn expect(watch: &Watch, writer: &Mount, script: &str, events: &str) {
-    assert_eq!(events_of(watch, writer, script), events, "{script}");
+    shell::script(STEP, writer.path(), script);
+    let count = events.split_terminator(", ").count();
+    assert_eq!(watch.settle(writer, |seen| seen.len() >= count), events, "{script}");
 }
 
 #[test]
@@ -79,7 +102,7 @@ fn each_change_raises_its_events_once() {
             ("chmod 600 w/f; sync w/f", "f ATTRIB"),
             ("mv w/f w/g", "f MOVED_FROM, g MOVED_TO"),
             ("ln -s g w/s; sync w; rm w/s", "s CREATE, s DELETE"),
-            ("mv other/in w; sync w; mv w/in other", "in CREATE, in DELETE"),
+            ("mv other/in w; sync w; mv w/in other", "in MOVED_TO, in MOVED_FROM"),
             (
                 "mkdir w/d; sync w; mv w/d w/e",
                 "d CREATE+ISDIR, d MOVED_FROM+ISDIR, e MOVED_TO+ISDIR",
@@ -97,7 +120,7 @@ fn each_change_raises_its_events_once() {
             &watch,
             &b,
             "mv other/in w/new; sync w; mv w/new w/g",
-            "new CREATE, new MOVED_FROM, g MOVED_TO",
+            "new MOVED_TO, new MOVED_FROM, g MOVED_TO",
         );
         expect(&watch, &b, "rm w/g", "g DELETE");
         expect(&watch, &b, "mv w/e w/h", "e MOVED_FROM+ISDIR, h MOVED_TO+ISDIR");
@@ -181,7 +204,7 @@ fn directory_that_the_mount_may_not_list_raises_nothing() {
         let a = machine("a", "--host").option("events").start();
         let watch = Watch::new(&[&a.at("w"), &a.at("secret")]);
         let script = "echo 1 >secret/name; sync secret/name; mv secret/name w/shown";
-        expect(&watch, &b, script, "shown CREATE");
+        expect(&watch, &b, script, "shown MOVED_TO");
     });
 }
 

@@ -13,6 +13,12 @@ pub struct Link {
     pub name: Name,
 }
 
+impl Link {
+    /// Stands for a directory that the receiver of a [`Notice`] does not see.
+    #[doc(hidden)]
+    pub const HIDDEN: Ino = Ino(0);
+}
+
 /// What has happened to a name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
@@ -56,12 +62,38 @@ impl Event {
     }
 }
 
+/// An event, and whether it announces a finished file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub struct Notice {
+    pub event: Event,
+    /// With `Written`, this is the close and not a change of content. With a new name, no client is
+    /// writing the file, so no close will follow.
+    pub is_finished: bool,
+}
+
+impl Notice {
+    /// Like [`Event::within`], but a rename stays one. Its invisible side is [`Link::HIDDEN`], with
+    /// the name of the visible side.
+    pub fn within(self, mut is_visible: impl FnMut(Ino) -> bool) -> Option<Notice> {
+        let is_rename = matches!(self.event.action, Action::MovedTo(_));
+        let mut event = self.event.within(|dir| dir != Link::HIDDEN && is_visible(dir))?;
+        let hidden = || Link { dir: Link::HIDDEN, name: event.link.name.clone() };
+        (event.link, event.action) = match event.action {
+            Action::Created if is_rename => (hidden(), Action::MovedTo(event.link.clone())),
+            Action::Removed if is_rename => (event.link.clone(), Action::MovedTo(hidden())),
+            action => (event.link, action),
+        };
+        Some(Notice { event, is_finished: self.is_finished })
+    }
+}
+
 /// A bounded queue that merges repeated changes of a file.
 #[derive(Debug, Default)]
 pub struct Queue {
-    events: VecDeque<Event>,
+    events: VecDeque<Notice>,
     /// The queued events after the last change of a name.
-    mergeable: BTreeSet<Event>,
+    mergeable: BTreeSet<Notice>,
 }
 
 impl Queue {
@@ -70,17 +102,26 @@ impl Queue {
 
     /// Adds an event. Returns false if there is no room.
     pub fn push(&mut self, event: Event) -> bool {
-        if self.mergeable.contains(&event) {
+        self.push_notice(Notice { event, is_finished: false })
+    }
+
+    /// Like [`push`](Queue::push). The last close of a file stays behind its last write.
+    #[doc(hidden)]
+    pub fn push_notice(&mut self, notice: Notice) -> bool {
+        if self.mergeable.contains(&notice) {
             return true;
         }
         if self.events.len() == Queue::MAX {
             return false;
         }
-        match event.action {
-            Action::Written | Action::Changed => _ = self.mergeable.insert(event.clone()),
+        match notice.event.action {
+            Action::Written | Action::Changed => {
+                self.mergeable.remove(&Notice { is_finished: true, ..notice.clone() });
+                self.mergeable.insert(notice.clone());
+            }
             _ => self.mergeable.clear(),
         }
-        self.events.push_back(event);
+        self.events.push_back(notice);
         true
     }
 
@@ -96,7 +137,13 @@ impl Queue {
 
     /// Removes the oldest event.
     pub fn pop(&mut self) -> Option<Event> {
-        self.events.pop_front().inspect(|event| _ = self.mergeable.remove(event))
+        self.pop_notice().map(|notice| notice.event)
+    }
+
+    /// Like [`pop`](Queue::pop).
+    #[doc(hidden)]
+    pub fn pop_notice(&mut self) -> Option<Notice> {
+        self.events.pop_front().inspect(|notice| _ = self.mergeable.remove(notice))
     }
 }
 
@@ -120,6 +167,30 @@ mod tests {
         assert_eq!(seen(&[1]), Some(event(1, Action::Removed)));
         assert_eq!(seen(&[2]), Some(event(2, Action::Created)));
         assert_eq!(seen(&[]), None);
+    }
+
+    #[test]
+    fn notice_of_a_rename_hides_the_invisible_directory_and_name() {
+        let secret = || Link { dir: Ino(1), name: Name::new(b"secret").unwrap() };
+        let moved = |link, to| Notice {
+            event: Event { link, ..event(0, Action::MovedTo(to)) },
+            is_finished: true,
+        };
+        let seen = |notice: Notice| notice.within(|dir| dir != Ino(1));
+        assert_eq!(seen(moved(secret(), link(2))), Some(moved(link(0), link(2))));
+        assert_eq!(seen(moved(link(2), secret())), Some(moved(link(2), link(0))));
+        assert_eq!(seen(moved(link(0), link(2))), Some(moved(link(0), link(2))));
+        assert_eq!(seen(moved(link(0), secret())), None);
+    }
+
+    #[test]
+    fn queue_ends_with_the_close_that_follows_the_last_write() {
+        let mut queue = Queue::default();
+        for is_finished in [true, false, true, false, true] {
+            assert!(queue.push_notice(Notice { event: event(1, Action::Written), is_finished }));
+        }
+        let closes = std::iter::from_fn(|| queue.pop_notice()).map(|it| it.is_finished);
+        assert_eq!(Vec::from_iter(closes), [true, false, true]);
     }
 
     #[test]

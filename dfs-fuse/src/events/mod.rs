@@ -116,10 +116,10 @@ impl Events {
 
     fn enqueue(&self, reply: &GetEventsRep) {
         let (mut backlog, mut lost) = (self.backlog.lock(), reply.missed);
-        for event in reply.events.iter().filter_map(dfs_proto::event::from_wire) {
+        for notice in reply.events.iter().flat_map(dfs_proto::event::notices_from_wire) {
             // A watch keeps its inode in the kernel, and a name keeps its directory.
-            let event = event.within(|dir| self.known.has(dir));
-            lost += u64::from(event.is_some_and(|event| !backlog.queue.push(event)));
+            let notice = notice.within(|dir| self.known.has(dir));
+            lost += u64::from(notice.is_some_and(|notice| !backlog.queue.push_notice(notice)));
         }
         backlog.has_gap |= lost > 0;
         crate::metrics::count_events(0, lost);
@@ -128,6 +128,7 @@ impl Events {
 }
 
 async fn request(vfs: &Vfs, last: &GetEventsRep) -> Result<GetEventsRep> {
-    let request = GetEventsReq { caller: None, feed: last.feed, next: last.next };
+    let request =
+        GetEventsReq { caller: None, feed: last.feed, next: last.next, wants_closes: true };
     vfs.client().call(&Credentials::root(), request).await
 }

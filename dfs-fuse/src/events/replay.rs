@@ -8,7 +8,7 @@ use super::{Answer, Events};
 use crate::process::isolated;
 use dfs_client::handover::{Key, Kind};
 use dfs_core::Ino;
-use dfs_core::event::{Action, Event, Link};
+use dfs_core::event::{Action, Event, Link, Notice};
 use dfs_core::name::Name;
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, Result};
@@ -46,7 +46,7 @@ pub(super) fn run(events: &Events, mountpoint: &Path) {
 }
 
 enum Work {
-    Event(Event),
+    Event(Notice),
     /// Tells the watchers of a directory that they may have missed something.
     Gap(Ino),
 }
@@ -58,7 +58,8 @@ fn next_work(events: &Events, behind: &mut Vec<Ino>, waits: bool) -> Option<Work
             behind.extend(events.known.directories().into_iter().map(|(_, dir)| dir));
             behind.push(events.vfs.root());
         }
-        let work = behind.pop().map(Work::Gap).or_else(|| backlog.queue.pop().map(Work::Event));
+        let work =
+            behind.pop().map(Work::Gap).or_else(|| backlog.queue.pop_notice().map(Work::Event));
         if work.is_some() || !waits {
             return work;
         }
@@ -93,6 +94,31 @@ fn touch(file: &OwnedFd, access_time: fs::Nsecs) -> Result<()> {
     fs::utimensat(file, "", &times, AtFlags::EMPTY_PATH)
 }
 
+/// Raises `IN_MODIFY`, or `IN_ATTRIB` for a user who does not own the file.
+fn modify(file: &OwnedFd) -> Result<()> {
+    // Only the owner may set one time alone.
+    touch(file, fs::UTIME_OMIT).or_else(|_| touch(file, fs::UTIME_NOW))
+}
+
+/// Raises `IN_CLOSE_WRITE`.
+fn close(file: &OwnedFd) -> Result<()> {
+    // A program cannot be started while its file is open for writing.
+    let mode = fs::fstat(file)?.st_mode;
+    if FileType::from_raw_mode(mode) != FileType::RegularFile || mode & 0o111 != 0 {
+        return Ok(());
+    }
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let path = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
+    fs::open(path, flags, Mode::empty()).map(drop)
+}
+
+/// A name in the root that no program looks up.
+fn unused_name(events: &Events) -> Result<Link> {
+    let name = format!(".dfs-events-{}", events.script.new_stand_in(Answer::File));
+    let name = Name::new(name.as_bytes()).map_err(|_| Errno::INVAL)?;
+    Ok(Link { dir: events.vfs.root(), name })
+}
+
 fn repeat(mut attempt: impl FnMut() -> Result<()>) -> Result<()> {
     (1..TRIES).fold(attempt(), |done, _| done.or_else(|_| attempt()))
 }
@@ -104,36 +130,46 @@ impl<'a> Replay<'a> {
         let private = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let root = open_tree(CWD, mountpoint, private)
             .or_else(|_| fs::open(mountpoint, PATH_ONLY, Mode::empty()))?;
-        let name = format!(".dfs-events-{}", events.script.new_stand_in(Answer::File));
-        let name = Name::new(name.as_bytes()).map_err(|_| Errno::INVAL)?;
-        let link = Link { dir: events.vfs.root(), name };
+        let link = unused_name(events)?;
         let look_up = || open_below(&root, link.name.as_bytes()).map(drop);
         let (_, is_ours) = events.script.play(&[(&link, Answer::Absent)], look_up);
         is_ours.then_some(Replay { events, root }).ok_or(Errno::XDEV)
     }
 
     fn raise(&self, work: &Work) -> Result<()> {
-        let event = match work {
+        let Notice { event, is_finished } = match work {
             Work::Gap(dir) => return touch(&self.directory(*dir)?, fs::UTIME_NOW),
-            Work::Event(event) => event,
+            Work::Event(notice) => notice,
         };
         let kind = if event.is_directory { Answer::Directory } else { Answer::File };
-        let (link, changed) = (&event.link, |link| self.change(&self.at(link)?, kind, false));
+        let link = &event.link;
+        let changed = |link| repeat(|| touch(&self.inode(link, kind)?, fs::UTIME_NOW));
+        let closed = |link| match is_finished {
+            true => repeat(|| close(&self.inode(link, kind)?)),
+            false => Ok(()),
+        };
         // A name in use gets `IN_ATTRIB` in place of its event.
         let in_use = |link| changed(link).and(Err(Errno::BUSY));
         match &event.action {
-            Action::Changed => repeat(|| changed(link)),
-            Action::Written => repeat(|| self.change(&self.at(link)?, kind, true)),
+            Action::Changed => changed(link),
+            Action::Written if *is_finished => closed(link),
+            Action::Written => repeat(|| modify(&self.inode(link, kind)?)),
             Action::Removed => repeat(|| self.remove(&self.at(link)?, kind)),
             Action::Created => {
-                repeat(|| self.create(&self.at(link)?, kind)).or_else(|_| in_use(link))
+                let created = repeat(|| self.create(&self.at(link)?, kind));
+                created.or_else(|_| in_use(link)).and(closed(link))
             }
+            Action::MovedTo(to) if to.dir == Link::HIDDEN => repeat(|| self.move_out(link, kind)),
             Action::MovedTo(to) => {
-                let moved = repeat(|| self.rename(event, to, kind)).or_else(|_| {
-                    let removed = repeat(|| self.remove(&self.at(link)?, kind));
-                    let created = self.create(&self.at(to)?, kind).or_else(|_| in_use(to));
-                    created.and(removed).and(Err(Errno::BUSY))
-                });
+                let moved_in =
+                    || repeat(|| self.move_in(to, kind)).or_else(|_| in_use(to).and(closed(to)));
+                let moved = match link.dir == Link::HIDDEN {
+                    true => moved_in(),
+                    false => repeat(|| self.rename(event, to, kind)).or_else(|_| {
+                        let removed = repeat(|| self.remove(&self.at(link)?, kind));
+                        removed.and(moved_in()).and(Err(Errno::BUSY))
+                    }),
+                };
                 if event.is_directory && self.events.known.has(event.ino) {
                     // Working directories must follow, even if a stand-in has moved.
                     let _ =
@@ -204,8 +240,33 @@ impl<'a> Replay<'a> {
             true => (At(self.directory(link.dir)?, link), Answer::Kept(event.ino)),
             false => (self.at(link)?, kind),
         };
-        self.expose(&from, kind);
-        let lines = [(link, kind), (to.1, Answer::Absent)];
+        self.move_name(&from, &to, kind)
+    }
+
+    /// Raises only `IN_MOVED_TO`.
+    fn move_in(&self, to: &Link, kind: Answer) -> Result<()> {
+        let (dir, from) = self.hidden(to)?;
+        self.move_name(&At(dir, &from), &self.at(to)?, kind)
+    }
+
+    /// Raises only `IN_MOVED_FROM`.
+    fn move_out(&self, from: &Link, kind: Answer) -> Result<()> {
+        let (dir, to) = self.hidden(from)?;
+        self.move_name(&self.at(from)?, &At(dir, &to), kind)
+    }
+
+    /// Opens a stand-in directory, which has no watchers. Returns it with the name of `link` in it.
+    fn hidden(&self, link: &Link) -> Result<(OwnedFd, Link)> {
+        let place = unused_name(self.events)?;
+        let open = || open_below(&self.root, place.name.as_bytes());
+        let dir = self.events.script.play(&[(&place, Answer::Directory)], open).0?;
+        let link = Link { dir: Ino(fs::fstat(&dir)?.st_ino), name: link.name.clone() };
+        Ok((dir, link))
+    }
+
+    fn move_name(&self, from: &At<'_>, to: &At<'_>, kind: Answer) -> Result<()> {
+        self.expose(from, kind);
+        let lines = [(from.1, kind), (to.1, Answer::Absent)];
         let rename = || fs::renameat(&from.0, from.name(), &to.0, to.name());
         // If both names lead to the directory, the call succeeds without an event.
         match self.events.script.play(&lines, rename) {
@@ -214,29 +275,17 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Raises the events of an inode. If the kernel has the real one, that may be watched itself.
-    fn change(&self, at: &At<'_>, kind: Answer, is_written: bool) -> Result<()> {
+    /// Opens the inode of a name. If the kernel has the real one, that may be watched itself.
+    fn inode(&self, link: &Link, kind: Answer) -> Result<OwnedFd> {
+        let at = self.at(link)?;
         let open = || open_below(&at.0, at.name());
-        let file = match self.events.known.occupant(at.1) {
+        let file = match self.events.known.occupant(link) {
             Some(_) => open(),
             None => {
-                self.expose(at, kind);
-                self.events.script.play(&[(at.1, kind)], open).0
+                self.expose(&at, kind);
+                self.events.script.play(&[(link, kind)], open).0
             }
         };
-        let file = file.map_err(|_| Errno::BUSY)?;
-        if !is_written {
-            return touch(&file, fs::UTIME_NOW);
-        }
-        // Only the owner may set one time alone.
-        touch(&file, fs::UTIME_OMIT).or_else(|_| touch(&file, fs::UTIME_NOW))?;
-        // A program cannot be started while its file is open for writing.
-        let mode = fs::fstat(&file)?.st_mode;
-        if FileType::from_raw_mode(mode) != FileType::RegularFile || mode & 0o111 != 0 {
-            return Ok(());
-        }
-        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let path = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
-        fs::open(path, flags, Mode::empty()).map(drop)
+        file.map_err(|_| Errno::BUSY)
     }
 }

@@ -16,6 +16,7 @@ pub mod outbox;
 mod reclaim;
 mod resume;
 pub(crate) mod rollbacks;
+pub(crate) mod writers;
 
 use crate::clock::Clock;
 use crate::config::{Address, Config, RetryPolicy};

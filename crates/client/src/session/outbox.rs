@@ -1,10 +1,11 @@
 //! Outgoing control messages, kept until the server is known to have received them.
 
+use super::writers::Writers;
 use dfs_core::Ino;
 use dfs_proto::v1::from_client::Kind;
 use dfs_proto::v1::{Ack, Forget, FromClient, OpenHold, OrphanDone, Progress, Unpin, Version};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Inode numbers in one message.
@@ -21,6 +22,8 @@ pub struct Outbox {
     state: Mutex<State>,
     /// Wakes the control thread.
     pub(super) ready: Notify,
+    /// The source of the reports of closed files.
+    pub(crate) writers: Arc<Writers>,
 }
 
 #[derive(Debug, Default)]
@@ -131,6 +134,7 @@ impl Outbox {
         let State { acks, delayed, .. } = &mut *s;
         let ready = acks.extract_if(.., |number, _| !delayed.contains(number));
         out.extend(ready.map(|(_, ack)| Kind::Ack(ack)));
+        out.extend(self.writers.take().into_iter().map(Kind::Writers));
         let after = s.renewals;
         s.unproven.extend(out.iter().map(|kind| (after, kind.clone())));
         out.into_iter().map(|kind| FromClient { kind: Some(kind) }).collect()
@@ -183,6 +187,7 @@ impl Outbox {
                 Kind::Ack(ack) => {
                     s.acks.entry(ack.number).or_insert(ack);
                 }
+                Kind::Writers(report) => self.writers.requeue(report),
                 Kind::Attach(_) | Kind::Renew(_) => {}
             }
         }
@@ -191,6 +196,7 @@ impl Outbox {
     /// Discards everything for a new session.
     pub(super) fn reset(&self) {
         *self.state() = State::default();
+        self.writers.resend_list();
     }
 }
 

@@ -74,6 +74,7 @@ impl Vfs {
         grant: Option<v1::Grant>,
         flags: OpenFlags,
     ) -> Result<Opened> {
+        let _open = self.client.session.outbox.writers.created(attr.ino);
         if self.client.config.strict {
             return self.open_strict(creds, attr.ino, OpenFlags { truncate: false, ..flags }).await;
         }

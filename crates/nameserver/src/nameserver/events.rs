@@ -3,8 +3,11 @@
 use super::committer::feed::{Change, Page};
 use super::{Caller, NameServer, resolve};
 use dfs_core::access::READ;
-use dfs_core::event::{Action, Event, Link};
+use dfs_core::attr::Kind;
+use dfs_core::event::{Action, Event, Link, Notice};
 use dfs_core::{Code, Ino, Result};
+use dfs_proto::event::{notice_to_wire, to_wire};
+use dfs_proto::v1::{self, FileEvent};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,18 +24,42 @@ pub struct Position {
     pub next: u64,
 }
 
+/// Keeps the mark of a request until its operation commits.
+pub fn add_mark(server: &NameServer, caller: &Caller, mark: &v1::WriterMark) {
+    // Under this lock, because the end of the session removes its marks.
+    let machines = server.state.inspect();
+    if machines.is_remembered(caller.sid) {
+        machines.feed.add_mark(caller.sid, caller.op, caller.done_below, mark);
+    }
+}
+
+/// The message for a notice. A client of an earlier release takes every write for a close.
+pub fn encode(notice: Notice, wants_closes: bool) -> Option<FileEvent> {
+    if wants_closes {
+        return Some(notice_to_wire(&notice));
+    }
+    let is_close = notice.is_finished && notice.event.action == Action::Written;
+    let event = notice.event.within(|dir| dir != Link::HIDDEN).filter(|_| !is_close);
+    event.as_ref().map(to_wire)
+}
+
 /// The events from a position on, the number of missed changes before them, and the next position.
 pub async fn read(
     server: &Arc<NameServer>,
     caller: Caller,
     from: Position,
-) -> Result<(Vec<Event>, u64, Position)> {
+) -> Result<(Vec<Notice>, u64, Position)> {
     server.state.may_read(&caller)?;
     let (feed, id) = (&server.activity.feed, server.history.identity().position.start);
     let added = feed.added();
-    let mut page = feed.read(if from.feed == id { from.next } else { u64::MAX });
+    let mut page = feed.read(match from.feed {
+        0 => u64::MAX,
+        known if known == id => from.next,
+        // The reader has seen nothing of this run of the server.
+        _ => 0,
+    });
     if from.feed != id {
-        page.missed = (from.feed != 0).into();
+        page.missed += u64::from(from.feed != 0);
     } else if page.changes.is_empty() && page.missed == 0 && timeout(WAIT, added).await.is_ok() {
         page = feed.read(from.next);
     }
@@ -48,7 +75,7 @@ fn select(
     server: &NameServer,
     caller: &Caller,
     Page { changes, next, .. }: Page,
-) -> Result<Vec<Event>> {
+) -> Result<Vec<Notice>> {
     let mut names = BTreeMap::<Ino, Vec<Link>>::new();
     for change in changes.iter().filter(|change| change.link.is_none()) {
         server.access.index_names();
@@ -61,11 +88,12 @@ fn select(
     let mut events = Vec::new();
     for change in changes.into_iter().rev() {
         undo(&change, &mut names);
-        let Change { origin, link, ino, is_directory, action } = change;
+        let Change { origin, link, ino, kind, action, is_finished } = change;
         if origin != Some(caller.sid) {
             let links = link.map_or_else(|| names[&ino].clone(), |link| vec![link]);
+            let is_directory = kind == Kind::Directory;
             let event = |link| Event { link, ino, is_directory, action: action.clone() };
-            events.extend(links.into_iter().map(event));
+            events.extend(links.into_iter().map(|link| Notice { event: event(link), is_finished }));
         }
     }
     let mut visible = BTreeMap::new();

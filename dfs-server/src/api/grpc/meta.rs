@@ -372,7 +372,8 @@ impl Meta for Services {
                 () = wait_stopped(&mut stopped) => return Err(stopping()),
                 read = events::read(&self.server, self.caller(&req), from) => read?,
             };
-            let events = found.iter().map(dfs_proto::event::to_wire).collect();
+            let encode = |notice| events::encode(notice, req.wants_closes);
+            let events = found.into_iter().filter_map(encode).collect();
             Ok(GetEventsRep { fail: None, feed: to.feed, next: to.next, missed, events })
         })
         .await

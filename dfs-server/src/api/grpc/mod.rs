@@ -223,6 +223,9 @@ impl Services {
             let users = security.users_of(self.peer.name());
             caller.who = caller.who.among(users, stated.by_ticket.then_some(stated.uid));
         }
+        if let Some(mark) = &stated.writer {
+            crate::nameserver::events::add_mark(&self.server, &caller, mark);
+        }
         caller
     }
 

@@ -6,6 +6,7 @@ use crate::storage::metadata::Batch;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -51,7 +52,7 @@ pub struct Activity {
     #[doc(hidden)]
     pub changes: ChangeLog,
     /// The changes for mounts that raise events.
-    pub(crate) feed: Feed,
+    pub(crate) feed: Arc<Feed>,
 }
 
 impl Activity {

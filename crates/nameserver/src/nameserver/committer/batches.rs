@@ -1,16 +1,16 @@
 //! Batches of jobs: one transaction of the store for each.
 
 use super::diff::Diff;
-use super::feed::{self, Change};
+use super::feed::{self, Operation};
 use super::recorder::Recorder;
 use super::recount::{Recount, recount};
-use super::{Done, Edit, Job, Setup, Work, counts};
+use super::{AnswerKey, Done, Edit, Job, Setup, Work, counts};
 use crate::nameserver::op::{self, Allocate, Flush, Op, Outcome, Txn};
 use crate::nameserver::resolve::Context;
 use crate::storage::metadata::records::{Settings, Stored, Table};
 use crate::storage::metadata::{Batch, Durability, Overlay};
 use dfs_core::access::Credentials;
-use dfs_core::{Ino, Result, SessionId};
+use dfs_core::{Ino, Result};
 use tokio::time::Instant;
 
 /// Files whose home one commit corrects.
@@ -20,15 +20,18 @@ const HOMES_MAX: usize = 4096;
 pub(super) struct Batches {
     setup: Setup,
     recorder: Recorder,
-    /// The changes in the batch that is being built, if the feed records them.
-    changes: Option<Vec<Change>>,
+    /// The operations in the batch that is being built, for the feed.
+    operations: Vec<Operation>,
+    /// Whether the feed records their changes.
+    has_readers: bool,
     /// The time of the oldest commit that is not yet durable.
     pub(super) unflushed: Option<Instant>,
 }
 
 impl Batches {
     pub(super) fn new(setup: Setup) -> Batches {
-        Batches { setup, recorder: Recorder::new(), changes: None, unflushed: None }
+        let (recorder, operations) = (Recorder::new(), Vec::new());
+        Batches { setup, recorder, operations, has_readers: false, unflushed: None }
     }
 
     /// Makes everything committed so far survive a power loss.
@@ -67,7 +70,8 @@ impl Batches {
     fn commit(&mut self, group: &[Job]) -> Result<Vec<Done>> {
         let mut batch = Batch::default();
         self.recorder.begin(&self.setup);
-        self.changes = self.setup.activity.feed.is_recording().then(Vec::new);
+        self.operations.clear();
+        self.has_readers = self.setup.activity.feed.is_recording();
         let results = self.build(group, &mut batch);
         // Allocated numbers must never be reused, even after a power loss.
         let durable =
@@ -77,7 +81,7 @@ impl Batches {
         self.recorder.end(&self.setup, committed.is_ok().then_some(&batch));
         if committed.is_ok() {
             self.setup.numbers.recorded(&batch);
-            self.setup.activity.feed.add(self.changes.take().unwrap_or_default());
+            self.setup.activity.feed.add(std::mem::take(&mut self.operations));
         }
         committed
     }
@@ -154,22 +158,28 @@ impl Batches {
         &mut self,
         op: &dyn Op,
         who: &Credentials,
-        origin: Option<SessionId>,
+        key: Option<AnswerKey>,
         batch: &mut Batch,
     ) -> Result<Outcome> {
         let Setup { store, numbers, clock, cookie_key, catalog, .. } = &mut self.setup;
         let (cx, now) = (Context { who, cookie_key }, clock.wall());
         let is_recorded = catalog.tables().settings.is_some();
-        if !is_recorded && self.changes.is_none() {
-            return op.effect(&cx, &mut Txn { store: &**store, batch, numbers, now });
+        let operation = |outcome: &Outcome, changes| {
+            let object = outcome.object.as_ref().map(|attr| attr.ino);
+            Operation { key, verb: op.verb(), object, is_new: outcome.created, changes }
+        };
+        if !is_recorded && !self.has_readers {
+            let outcome = op.effect(&cx, &mut Txn { store: &**store, batch, numbers, now })?;
+            self.operations.push(operation(&outcome, Vec::new()));
+            return Ok(outcome);
         }
         // The operation writes into a batch of its own, which shows what it alone changes.
         let (mut rows, first_new) = (Batch::default(), numbers.next_ino());
         let store = &Overlay { store: &**store, batch };
         let outcome = op.effect(&cx, &mut Txn { store, batch: &mut rows, numbers, now })?;
-        if let Some(changes) = &mut self.changes {
-            changes.extend(feed::changes_of(&Diff::new(store, &rows, first_new)?, origin));
-        }
+        let diff = self.has_readers.then(|| Diff::new(store, &rows, first_new)).transpose()?;
+        let changes = diff.map(|diff| feed::changes_of(&diff, key.map(|key| key.sid)));
+        self.operations.push(operation(&outcome, changes.unwrap_or_default()));
         if is_recorded {
             let by = (who.uid, op.quota_rule());
             self.recorder.record(&mut self.setup, (batch, first_new), &mut rows, by)?;
@@ -210,8 +220,7 @@ impl Batches {
             }
             Work::Op { op: work, who, answer, rows } => {
                 batch.append(rows.clone());
-                let outcome =
-                    self.operate(&**work, who, answer.as_ref().map(|key| key.sid), batch)?;
+                let outcome = self.operate(&**work, who, *answer, batch)?;
                 if let Some(key) = answer {
                     op::keep_answer(batch, key.sid, key.op, key.done_below, &outcome);
                 }

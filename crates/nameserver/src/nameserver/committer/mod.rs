@@ -22,6 +22,7 @@ mod recorder;
 mod recount;
 pub(super) mod serial;
 pub(super) mod starts;
+mod writers;
 
 use super::catalog::Catalog;
 use super::op::{Op, Outcome};

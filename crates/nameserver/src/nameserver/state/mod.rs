@@ -111,7 +111,8 @@ impl State {
             (setup.epoch, setup.cookie_key, setup.activity.clone());
         let starts = RecentStarts::load(&*store)?;
         let catalog = setup.catalog.clone();
-        let machines = Mutex::new(Machines::new(setup.seq.clone(), leader_epoch));
+        let mut machines = Machines::new(setup.seq.clone(), leader_epoch);
+        machines.feed = activity.feed.clone();
         let committer =
             Committer::start(setup).map_err(|e| disk::failed("start the committing thread", &e))?;
         Ok(Arc::new_cyclic(|me| State {
@@ -133,7 +134,7 @@ impl State {
             resumable: OnceLock::new(),
             postponed: Arc::default(),
             giving_way: Default::default(),
-            machines,
+            machines: Mutex::new(machines),
             locked_time: TotalTime::default(),
             journal: Mutex::default(),
             rest: Arc::default(),
