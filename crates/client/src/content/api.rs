@@ -45,6 +45,20 @@ impl Content {
         self.opener.fsync(fh).await
     }
 
+    /// Whether a file is open for writing or in strict mode.
+    pub(crate) fn has_writers(&self, ino: Ino) -> bool {
+        self.services.files.find(ino).is_some_and(|file| {
+            let state = file.lock();
+            state.machine.writers() > 0 || state.non_readers > 0
+        })
+    }
+
+    /// Whether a file has no unsaved work other than what was sent with its create. If so, the
+    /// cached attributes have the times of that work from now on.
+    pub(crate) fn is_work_sent(&self, ino: Ino) -> bool {
+        self.opener.is_work_sent(ino)
+    }
+
     /// The size of the version that a handle reads. Errors: `BadHandle`.
     pub fn size(&self, fh: u64) -> Result<u64> {
         Ok(self.services.files.handles.get(fh)?.view().working.size())

@@ -43,9 +43,9 @@ impl Content {
         self.tokens.save_complete(ino).await?;
         self.collect_mapped_pages(ino).await?;
         // A close has sent the data with a deferred create, which the rename follows.
-        let is_deferred = self.services.client.pending.creates.has(ino);
+        let is_sent = self.services.client.pending.creates.has(ino) && !self.has_writers(ino);
         let file = self.services.files.find(ino);
-        let is_due = |state: &State| state.may_lack_space() || !is_deferred || state.open > 0;
+        let is_due = |state: &State| state.may_lack_space() || !is_sent;
         if file.is_some_and(|file| is_due(&file.lock())) {
             self.save(ino).await?;
         }

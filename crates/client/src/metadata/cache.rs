@@ -104,7 +104,7 @@ impl Cache {
             Some(entry) => entry.target,
             // It exists without being listed.
             None if name.as_bytes() == SNAPSHOTS_DIR.as_bytes() => None,
-            None => dir.complete_at.map(|_| Target::Absent),
+            None => dir.has_all_names.then_some(Target::Absent),
         }
     }
 
@@ -129,7 +129,7 @@ impl Cache {
         let known = self.nodes.iter().filter(|(_, node)| node.attr.is_some());
         let attrs = known.filter(|(ino, node)| !private(**ino, node)).map(|(ino, _)| *ino);
         let has_names = |dir: &Dir| dir.names.values().any(|entry| entry.target.is_some());
-        let dirs = self.dirs.iter().filter(|(_, dir)| dir.complete_at.is_some() || has_names(dir));
+        let dirs = self.dirs.iter().filter(|(_, dir)| dir.has_all_names || has_names(dir));
         (attrs.collect(), dirs.map(|(ino, _)| *ino).collect())
     }
 
@@ -237,8 +237,8 @@ impl Cache {
             }
         }
         known.names_only = long_listing::lacks_attrs(&self.nodes, &listing.items);
-        known.complete_at = Some(listing.dir_ver);
-        (known.listing, known.local_from) = (Some(listing), None);
+        (known.complete_at, known.has_all_names) = (Some(listing.dir_ver), true);
+        (known.listing, known.local_from, known.relistings) = (Some(listing), None, 0);
         self.promote_ancestors(dir);
     }
 
@@ -251,11 +251,11 @@ impl Cache {
 
     /// A name whose state is unknown and a complete listing exclude each other.
     pub(super) fn set_name(&mut self, dir: Ino, name: &Name, target: Option<Target>) {
-        if target.is_none() {
-            self.drop_listing(dir);
-        }
         let known = self.dirs.get_or_default(dir);
-        if target.is_some() || known.names.contains_key(name) {
+        if target.is_none() {
+            known.end_listing();
+        }
+        if target.is_some() || known.has_all_names || known.names.contains_key(name) {
             known.names.get_or_default(name).target = target;
         }
         if known.names.needs_pruning() || known.heap_bytes() > self.capacity.directory_max() {
@@ -351,6 +351,7 @@ impl Cache {
         // The names stay complete if only their order is too costly to maintain.
         let follows = |old: &u64| allowed && old + 1 == dir_ver && *edit != Edit::Unknown;
         known.complete_at = known.complete_at.filter(follows).map(|_| dir_ver);
+        known.has_all_names &= *edit != Edit::Unknown;
         let bound = if matches!(edit, Edit::Added(..)) { usize::MAX } else { SEARCHED_MAX };
         let old = known.listing.take().filter(|l| allowed && l.items.len() <= bound);
         known.listing = old.and_then(|listing| listing.after(edit, dir_ver));
@@ -382,9 +383,11 @@ impl Cache {
         }
     }
 
+    /// Drops a listing and the knowledge that all other names are absent.
     pub(super) fn drop_listing(&mut self, dir: Ino) {
         if let Some(dir) = self.dirs.get_mut(&dir) {
-            (dir.listing, dir.complete_at) = (None, None);
+            dir.end_listing();
+            dir.has_all_names = false;
         }
     }
 
@@ -413,9 +416,9 @@ impl Cache {
     ) {
         self.recent.raise(Key::Listing(dir), seq);
         self.demand.changed_elsewhere(now, dir);
-        self.drop_listing(dir);
-        if self.dirs.get_mut(&dir).is_some_and(|known| std::mem::take(&mut known.in_kernel)) {
-            stale.listings.push(dir);
+        if let Some(known) = self.dirs.get_mut(&dir) {
+            known.end_listing();
+            stale.listings.extend(std::mem::take(&mut known.in_kernel).then_some(dir));
         }
         let is_released = self.include_released(Promise::Dir(dir), stale);
         for name in names {
@@ -426,6 +429,9 @@ impl Cache {
                 (None, Some(entry)) => stale.entry(dir, name, &entry, now),
                 (None, None) if is_released => stale.changed(dir, name),
                 (None, None) => {}
+            }
+            if self.dirs.contains(&dir) {
+                self.set_name(dir, name, None);
             }
         }
     }

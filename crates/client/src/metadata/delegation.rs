@@ -28,6 +28,14 @@ impl Metadata {
         self.cache().demand.is_contended(now, dir)
     }
 
+    /// The directory of a file, if another client's change of its names has invalidated its
+    /// attributes. The kernel needs them again for the next path through it.
+    pub(crate) fn outdated_dir(&self, file: Ino) -> Option<Ino> {
+        let (now, cache) = (self.clock.now(), self.cache());
+        let dir = cache.location(file)?.0;
+        (cache.demand.is_contended(now, dir) && cache.peek_attr(dir).is_none()).then_some(dir)
+    }
+
     /// Records a change that waited for the server because `ino` is not delegated. After `Some`,
     /// the caller must end with [`delegations_granted`](Self::delegations_granted).
     pub(crate) fn missed_delegation(&self, ino: Ino) -> Option<Budget> {

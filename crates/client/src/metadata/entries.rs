@@ -39,10 +39,15 @@ impl HeapSize for Node {
 #[derive(Default)]
 pub(super) struct Dir {
     pub(super) names: Names,
-    /// The directory's version, if a name that is not in `names` does not exist.
+    /// The directory's version, if `names` has the target of every name that exists.
     pub(super) complete_at: Option<u64>,
+    /// A name that is not in `names` does not exist. Unlike `complete_at`, this outlasts the changes
+    /// of other clients, which leave their names in `names` without a target.
+    pub(super) has_all_names: bool,
     /// Lookups at the server since it was last listed for them.
     pub(super) misses: u64,
+    /// Listings that were repeated since the last one that could be cached.
+    pub(super) relistings: u8,
     /// The order of the names, if they are complete.
     pub(super) listing: Option<Listing>,
     /// The cookies of the listing from this one on were chosen here.
@@ -53,6 +58,21 @@ pub(super) struct Dir {
     pub(super) in_kernel: bool,
     /// The directory is delegated: no other client has anything of it cached.
     pub(super) delegated: Option<Delegation>,
+}
+
+impl Dir {
+    /// Drops the listing and its version, because a name changes.
+    pub(super) fn end_listing(&mut self) {
+        (self.listing, self.complete_at) = (None, None);
+    }
+
+    /// If needed, drops the names without an inode that the kernel no longer has.
+    pub(super) fn prune(&mut self, now: BootTime) {
+        if self.names.needs_pruning() {
+            self.has_all_names &= self.names.values().all(|entry| entry.target.is_some());
+            self.names.prune(now);
+        }
+    }
 }
 
 impl HeapSize for Dir {
@@ -69,4 +89,43 @@ pub(super) struct Reported {
     pub(super) directory: Option<Ino>,
     /// Missing after an invalidation, which does not make the kernel forget the name.
     pub(super) attr: Option<Attr>,
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::clock::ManualClock;
+    use crate::metadata::names::PRUNED_MIN;
+    use crate::metadata::tests::name;
+    use crate::metadata::{Listing, Metadata, Target};
+    use dfs_core::{Ino, Seq};
+    use dfs_proto::v1;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    const DIR: Ino = Ino(5);
+
+    /// An empty directory to which another client has added the names from 1 to `count`.
+    fn changed_elsewhere(count: u64) -> Metadata {
+        let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
+        metadata.store_listing(metadata.stamp(), Seq(1), DIR, Listing::new(0, Arc::default()));
+        let names = (1..=count).map(|n| name(n).as_bytes().to_vec().into()).collect();
+        let what = Some(v1::inval_item::What::DirNames(v1::DirNames { ino: DIR.0, names }));
+        metadata.push(&v1::Inval { seq: 2, items: vec![v1::InvalItem { what }] });
+        metadata
+    }
+
+    #[test]
+    fn remote_change_leaves_all_other_names_absent() {
+        let metadata = changed_elsewhere(1);
+        assert_eq!(metadata.name(DIR, &name(0)), Some(Target::Absent));
+        assert!(metadata.name(DIR, &name(1)).is_none() && metadata.listing(DIR).is_none());
+    }
+
+    #[test]
+    fn pruning_does_not_turn_unknown_names_into_absent_ones() {
+        let metadata = changed_elsewhere(PRUNED_MIN as u64);
+        metadata.release_promises(0);
+        assert!(metadata.cache().dirs.peek(&DIR).unwrap().names.is_empty());
+        assert_eq!(metadata.name(DIR, &name(1)), None);
+    }
 }

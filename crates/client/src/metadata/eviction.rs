@@ -79,7 +79,7 @@ impl Batch<'_> {
     fn prune_crowded(&mut self) {
         for dir in std::mem::take(&mut self.cache.upkeep.crowded) {
             let Some(known) = self.cache.dirs.peek_mut(&dir) else { continue };
-            known.names.prune(self.now);
+            known.prune(self.now);
             let bytes = known.heap_bytes();
             if bytes > self.cache.capacity.directory_max() && self.release_directory(dir) {
                 self.cache.upkeep.for_size.record(self.now, bytes as u64);

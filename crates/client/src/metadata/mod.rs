@@ -173,6 +173,15 @@ impl Metadata {
         known.is_some_and(|known| self.prefetch().missed(dir, &mut known.misses, entries))
     }
 
+    /// Whether to repeat a listing started by [`begin_siblings`](Self::begin_siblings), because
+    /// another client's change has kept it out of the cache.
+    pub(crate) fn repeat_siblings(&self, dir: Ino, entries: u64) -> bool {
+        let (now, mut cache) = (self.clock.now(), self.cache());
+        let is_contended = cache.demand.is_contended(now, dir);
+        let known = cache.dirs.peek_mut(&dir).filter(|known| is_contended && !known.has_all_names);
+        known.is_some_and(|known| prefetch::may_relist(&mut known.relistings, entries))
+    }
+
     /// Ends a listing started by [`begin_siblings`](Self::begin_siblings).
     pub fn end_siblings(&self, dir: Ino) {
         self.prefetch().listed(dir);

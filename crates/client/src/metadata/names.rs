@@ -67,14 +67,12 @@ impl Names {
         self.len() >= PRUNED_MIN.max(2 * self.unpruned)
     }
 
-    /// If needed, drops the absent names that the kernel no longer has. A directory of temporary
+    /// Drops the absent and unknown names that the kernel no longer has. A directory of temporary
     /// files would otherwise grow forever.
     pub(super) fn prune(&mut self, now: BootTime) {
-        if self.needs_pruning() {
-            self.entries.retain(|_, entry| entry.inode().is_some() || entry.kernel_until > now);
-            self.entries.shrink_to_fit();
-            (self.name_bytes, self.unpruned) = (self.keys().map(bytes).sum(), self.len());
-        }
+        self.entries.retain(|_, entry| entry.inode().is_some() || entry.kernel_until > now);
+        self.entries.shrink_to_fit();
+        (self.name_bytes, self.unpruned) = (self.keys().map(bytes).sum(), self.len());
     }
 }
 

@@ -13,6 +13,19 @@ pub(crate) const ENTRIES_PER_LOOKUP: u64 = 32;
 /// Maximum concurrent listings.
 const CONCURRENCY_MAX: usize = 4;
 
+/// Maximum repetitions of listings that other clients' changes keep out of the cache.
+const RELISTINGS_MAX: u8 = 6;
+/// Entries up to which a listing costs one round trip.
+const RELISTED_ENTRIES_MAX: u64 = 1000;
+
+/// Whether to repeat a listing of `entries` entries that has overlapped another client's change.
+/// Clients that wait for each other fall into step, so the next lookup would overlap one too.
+pub(super) fn may_relist(relistings: &mut u8, entries: u64) -> bool {
+    let may = *relistings < RELISTINGS_MAX && entries <= RELISTED_ENTRIES_MAX;
+    *relistings += u8::from(may);
+    may
+}
+
 /// The directories that are being listed.
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
@@ -82,6 +95,14 @@ mod tests {
         assert!((0..100).all(|_| !prefetch.missed(Ino(1), 128)));
         prefetch.0.listed(Ino(1));
         assert_eq!(lookups_until_listed(&mut prefetch, Ino(1), 128), Some(4));
+    }
+
+    #[test]
+    fn only_short_listings_are_repeated_and_only_a_few_times() {
+        let mut relistings = 0;
+        assert!(!may_relist(&mut relistings, RELISTED_ENTRIES_MAX + 1));
+        let repeated = (0..1000).filter(|_| may_relist(&mut relistings, 10)).count();
+        assert_eq!(repeated, usize::from(RELISTINGS_MAX));
     }
 
     #[test]

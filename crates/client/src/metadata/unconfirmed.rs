@@ -14,6 +14,8 @@ pub(super) struct UnconfirmedChanges {
     pub(super) dirs: HashMap<Ino, usize>,
     /// The attributes of the files whose create is deferred.
     pub(super) files: HashMap<Ino, Attr>,
+    /// Those of `files` whose create is in flight with a commit, which advances their version.
+    pub(super) first_commits: HashSet<Ino>,
     /// Removed names. Nothing is created there until the server confirms the removal.
     pub(super) removed: HashSet<(Ino, Name)>,
     /// Unconfirmed attribute changes, such as link counts.

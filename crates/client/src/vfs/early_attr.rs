@@ -27,9 +27,12 @@ impl Vfs {
         if !client.metadata.is_exclusive(ino) || !creates.are_sent(&creates.within(ino)) {
             return Ok(false);
         }
+        if client.locks.has_exclusive(ino) || creates.has(ino) && !self.content.is_work_sent(ino) {
+            return Ok(false);
+        }
         let apply = |at| {
             // A commit could overtake the change. A later open waits for it (`LeaseManager::lease`).
-            let is_file_allowed = client.session.delegates() && !client.is_open(ino);
+            let is_file_allowed = client.session.delegates() && !self.content.has_writers(ino);
             let change = |attr: &Attr, xattrs: Option<&Xattrs>| {
                 change(attr, xattrs).filter(|_| attr.kind == Kind::Directory || is_file_allowed)
             };
@@ -43,7 +46,7 @@ impl Vfs {
 
     /// Reports a change of attributes that waited for the server.
     pub(super) async fn changed_attr_synchronously(&self, creds: &Credentials, ino: Ino) {
-        if !self.client.metadata.is_exclusive(ino) && !self.client.is_open(ino) {
+        if !self.client.metadata.is_exclusive(ino) && !self.content.has_writers(ino) {
             self.client.missed_delegation(creds, ino).await;
         }
     }

@@ -53,18 +53,26 @@ impl Vfs {
             return Ok(found);
         }
         self.client.metrics.misses.inc();
+        // Another client's change can invalidate them during the lookup.
+        let dir_attr = self.client.metadata.attr(dir);
         let found = self.lookup_at_server(creds, dir, name).await?;
-        self.prefetch_after_lookup(creds, dir, &found);
+        self.prefetch_after_lookup(creds, dir, dir_attr, &found);
         Ok(found)
     }
 
-    fn prefetch_after_lookup(&self, creds: &Credentials, dir: Ino, found: &Found) {
+    fn prefetch_after_lookup(
+        &self,
+        creds: &Credentials,
+        dir: Ino,
+        attr: Option<Attr>,
+        found: &Found,
+    ) {
         if let Found::Entry(Entry { attr, .. }) = found
             && attr.kind == Kind::Directory
         {
             self.prefetcher.found_subdirectory(creds, dir, attr.ino);
         }
-        if let Some(attr) = self.client.metadata.attr(dir)
+        if let Some(attr) = self.client.metadata.attr(dir).or(attr)
             && attr.kind == Kind::Directory
             && self.permits(creds, &attr, access::READ) == Some(true)
         {

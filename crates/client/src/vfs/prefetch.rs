@@ -39,8 +39,8 @@ struct State {
 enum Trigger {
     /// A tree walk is approaching the directory.
     Walk(Purpose),
-    /// A program looks up many of its names.
-    Lookups(Purpose),
+    /// A program looks up many of its names. It has this many entries.
+    Lookups(Purpose, u64),
 }
 
 impl ListingPrefetcher {
@@ -188,7 +188,7 @@ impl ListingPrefetcher {
         };
         let mut state = self.state();
         match purpose.filter(|_| !state.in_flight.contains_key(&dir)) {
-            Some(purpose) => self.start(&mut state, creds, dir, Trigger::Lookups(purpose)),
+            Some(purpose) => self.start(&mut state, creds, dir, Trigger::Lookups(purpose, entries)),
             None => metadata.end_siblings(dir),
         }
     }
@@ -242,16 +242,21 @@ impl ListingPrefetcher {
     }
 
     async fn list(&self, creds: &Credentials, dir: Ino, trigger: Trigger) -> Result<()> {
-        let Some(attr) = self.client.metadata.attr(dir) else { return Ok(()) };
-        let purpose = match trigger {
-            Trigger::Walk(purpose) => purpose,
-            Trigger::Lookups(purpose) => {
+        let client = &self.client;
+        match trigger {
+            Trigger::Walk(purpose) => match client.metadata.attr(dir) {
+                Some(attr) => Walk::through(client, creds, dir, attr.size, purpose).await,
+                None => Ok(()),
+            },
+            Trigger::Lookups(purpose, entries) => loop {
                 // Pending changes in the directory would make the listing uncacheable.
-                self.client.send_pending_changes().await;
-                purpose
-            }
-        };
-        Walk::through(&self.client, creds, dir, attr.size, purpose).await
+                client.send_pending_changes().await;
+                Walk::through(client, creds, dir, entries, purpose).await?;
+                if !client.metadata.repeat_siblings(dir, entries) {
+                    return Ok(());
+                }
+            },
+        }
     }
 
     fn finish(self: &Arc<Self>, creds: &Credentials, dir: Ino, trigger: Trigger) {
@@ -265,12 +270,12 @@ impl ListingPrefetcher {
                     state.walk.prefetched(&subdirs);
                 }
                 Trigger::Walk(_) => state.walk.prefetched(&subdirs),
-                Trigger::Lookups(_) => {
+                Trigger::Lookups(..) => {
                     state.walk.listed(self.client.clock.now(), dir, entries, &subdirs);
                 }
             }
         }
-        if matches!(trigger, Trigger::Lookups(_)) {
+        if matches!(trigger, Trigger::Lookups(..)) {
             self.client.metadata.end_siblings(dir);
         }
         self.prefetch(&mut state, creds);

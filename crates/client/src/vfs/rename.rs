@@ -7,7 +7,7 @@ use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, LinkOrRename, NameChange, RequestStamp, Target};
 use crate::pending::queue::Place;
 use dfs_core::access::Credentials;
-use dfs_core::attr::Attr;
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::change_queue::ChangeKind;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -140,7 +140,7 @@ impl Vfs {
     }
 
     /// The place at which a new file can replace another one in its directory without waiting for
-    /// the reply to its create. Saving a file that way then costs one round trip.
+    /// the replies to its create and its later changes. Such a save costs one round trip.
     fn push_replacement(
         &self,
         creds: &Credentials,
@@ -148,9 +148,13 @@ impl Vfs {
         moved: Option<Ino>,
         victim: Option<Ino>,
     ) -> Option<Arc<Place>> {
-        let creates = &self.client.pending.creates;
+        let (creates, queue) = (&self.client.pending.creates, &self.client.pending.queue);
+        let is_changing = |ino| {
+            let is_file = self.client.metadata.attr(ino).is_some_and(|it| it.kind == Kind::File);
+            creates.has(ino) || is_file && queue.is_sent(ino).is_some()
+        };
         // The next daemon would create a removed file again until its create has left the journal.
-        let is_possible = in_one_dir && creates.has(moved?) && !creates.has(victim?);
+        let is_possible = in_one_dir && is_changing(moved?) && !creates.has(victim?);
         is_possible.then(|| self.client.push_after_pending(creds.uid)).flatten()
     }
 

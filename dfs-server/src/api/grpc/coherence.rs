@@ -8,7 +8,7 @@ use crate::nameserver::locks::leases::{self, guard};
 use crate::nameserver::locks::record::{self, held_to};
 use crate::nameserver::locks::request::LeaseRequest;
 use crate::nameserver::mutation::Applied;
-use crate::nameserver::op;
+use crate::nameserver::{Caller, op};
 use dfs_core::attr::{NewMode, SetTime};
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::grant::Mode;
@@ -47,7 +47,7 @@ fn content_rep(found: Found) -> ContentRep {
 fn commit_rep(applied: &Applied, roomy: bool) -> CommitRep {
     let (mark, outcome) = (Some(mark_of(applied)), &applied.outcome);
     let (attr, dir) = (attr_of(&outcome.object), attr_of(&outcome.dir));
-    CommitRep { fail: None, mark, attr, dir, roomy, content_ver: 0 }
+    CommitRep { fail: None, mark, attr, dir, roomy, content_ver: 0, dir_mark: None }
 }
 
 /// The range of a request; all bytes if it is unset.
@@ -141,6 +141,7 @@ impl Services {
             later: req.later,
             trusted: false,
         };
+        let wanted_dir = Some(req.wanted_dir).filter(|dir| *dir != 0 && req.create.is_none());
         let change = match req.create {
             None => FileChange::Update(commit),
             Some(file) => {
@@ -164,14 +165,24 @@ impl Services {
             Some(_) => {
                 let (writer, uploads) = (self.server.writer.clone(), self.server.uploads.clone());
                 Packer { writer, uploads, objects: self.server.objects.clone() }
-                    .commit(caller, commit)
+                    .commit(caller.clone(), commit)
                     .await?
             }
         };
         if !req.is_partial {
             self.server.leases.saved(sid, grant);
         }
-        Ok(commit_rep(&applied, roomy))
+        Ok(self.with_directory(commit_rep(&applied, roomy), &caller, wanted_dir))
+    }
+
+    /// Adds the attributes of `CommitReq.wanted_dir` to a reply, if they can be promised.
+    fn with_directory(&self, reply: CommitRep, caller: &Caller, dir: Option<u64>) -> CommitRep {
+        match dir.and_then(|dir| self.server.reader.promised_directory(caller, ino_from(dir))) {
+            Some((attr, promised)) => {
+                CommitRep { dir: Some(attr_to(&attr)), dir_mark: Some(mark(promised)), ..reply }
+            }
+            None => reply,
+        }
     }
 
     async fn begin_upload(&self, req: NewUploadReq) -> Result<NewUploadRep> {

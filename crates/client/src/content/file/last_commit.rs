@@ -15,7 +15,8 @@ pub(crate) struct ChangeTimes {
     pub(crate) staged_at: Option<Timestamp>,
 }
 
-/// The reply to the latest commit. The default stands for no commit.
+/// The reply to the latest commit, or the predicted reply to a new file's commit in flight. The
+/// default stands for no commit.
 #[derive(Debug, Default)]
 pub(crate) struct LastCommit {
     carried: ChangeTimes,
@@ -37,6 +38,11 @@ impl LastCommit {
             [attr.atime, attr.mtime, attr.ctime] = self.times;
         }
         is_outdated
+    }
+
+    /// Whether the commit has carried the write at `written_at`.
+    pub(crate) fn has_carried(&self, written_at: Timestamp) -> bool {
+        self.carried.written_at == Some(written_at)
     }
 
     /// The changes that the commit did not carry.

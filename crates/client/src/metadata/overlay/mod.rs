@@ -107,12 +107,17 @@ impl Metadata {
         }
     }
 
+    /// Records that a deferred create is sent together with data or attributes.
+    pub(crate) fn begin_first_commit(&self, ino: Ino) {
+        let unconfirmed = &mut self.cache().unconfirmed;
+        unconfirmed.first_commits.extend(unconfirmed.files.contains_key(&ino).then_some(ino));
+    }
+
     /// Keeps a deferred file cached after its create failed temporarily.
     pub fn still_deferred(&self, ino: Ino) {
-        let cache = &mut *self.cache();
-        if let Some(attr) = cache.unconfirmed.files.get(&ino) {
-            cache.nodes.get_or_default(ino).attr.get_or_insert(attr.clone());
-        }
+        let mut cache = self.cache();
+        cache.unconfirmed.first_commits.remove(&ino);
+        cache.restore_deferred(ino);
     }
 
     /// Removes a name ahead of the server, if `dir` is delegated, `name` leads to `victim`, and
@@ -226,7 +231,7 @@ impl Metadata {
         let attr = cache.attr(ino).filter(|attr| attr.nlink > 0)?.clone();
         let is_possible = match attr.kind {
             Kind::Directory => cache.is_quiet(ino),
-            _ => cache.is_exclusive(ino) && !cache.unconfirmed.files.contains_key(&ino),
+            _ => cache.is_exclusive(ino),
         };
         if !is_possible {
             return None;
@@ -242,7 +247,7 @@ impl Metadata {
         }
         *cache.unconfirmed.dirs.entry(ino).or_default() += 1;
         let number = cache.begin_early_change(ino, Effect { links: 0, set, has_xattrs, at });
-        Some(LocalChange::of(ino, attr.own_version(), number))
+        Some(LocalChange::of(ino, cache.version_at_server(&attr), number))
     }
 
     /// Whether the removal of a name is in flight. Only a regular file can take the name meanwhile.
@@ -270,7 +275,14 @@ impl Cache {
     /// The own version that a cached inode has at the server after the changes in flight. Each of
     /// them has advanced the cached one, except for a commit that comes with the create.
     fn version_at_server(&self, attr: &Attr) -> u64 {
-        attr.own_version() + u64::from(self.unconfirmed.files.contains_key(&attr.ino))
+        attr.own_version() + u64::from(self.unconfirmed.first_commits.contains(&attr.ino))
+    }
+
+    /// Caches the attributes of a deferred file again if they were dropped. The server has none.
+    fn restore_deferred(&mut self, ino: Ino) {
+        if let Some(attr) = self.unconfirmed.files.get(&ino) {
+            self.nodes.get_or_default(ino).attr.get_or_insert(attr.clone());
+        }
     }
 
     /// A directory, if its attributes and extended attributes are known.
@@ -285,7 +297,7 @@ impl Cache {
     /// Caches a locally created directory as empty and delegated.
     fn add_empty_directory(&mut self, dir: Ino) {
         let known = self.dirs.get_or_default(dir);
-        known.complete_at = Some(0);
+        (known.complete_at, known.has_all_names) = (Some(0), true);
         known.listing = Some(Listing::new(0, Arc::default()));
         known.delegated = Some(self.unconfirmed.delegation());
     }

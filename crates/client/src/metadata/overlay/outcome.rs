@@ -93,6 +93,7 @@ impl Metadata {
             cache.forget(&Key::Attr(dir));
         }
         cache.forget(&Key::Attr(change.ino));
+        cache.restore_deferred(change.ino);
         stale
     }
 }
@@ -158,6 +159,7 @@ impl Cache {
         }
         if change.number == 0 {
             self.unconfirmed.files.remove(&change.ino);
+            self.unconfirmed.first_commits.remove(&change.ino);
         }
         if let Some(count) = self.unconfirmed.dirs.get_mut(&counted) {
             *count -= 1;

@@ -13,7 +13,7 @@ use crate::nameserver::replies::{REREADS, busy};
 use crate::nameserver::resolve::{self, Page, Xattrs};
 use crate::nameserver::state::State;
 use dfs_core::access::{READ, WRITE};
-use dfs_core::attr::Attr;
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::callback::Key;
 use dfs_core::history::SNAPSHOTS_DIR;
 use dfs_core::history::view::{Numbered, is_snapshots_dir, numbered, snapshots_dir};
@@ -160,13 +160,20 @@ impl Reader {
 
     /// Attributes of an inode.
     pub async fn attributes(&self, caller: &Caller, ino: Ino) -> Result<(Attr, Promised)> {
-        let read = || {
-            self.state.may_read(caller)?;
-            self.access.check_scope(caller, ino)?;
-            let promised = self.coherence.promise_attr(caller, ino);
-            Ok((resolve::attr(&*self.state.store, ino)?, promised))
-        };
-        self.undelegated(caller, ino, read).await
+        self.undelegated(caller, ino, || self.read_attributes(caller, ino)).await
+    }
+
+    /// The attributes of a directory, if they can be promised without a recall.
+    pub fn promised_directory(&self, caller: &Caller, dir: Ino) -> Option<(Attr, Promised)> {
+        let read = self.read_attributes(caller, dir).ok();
+        read.filter(|(attr, promised)| promised.attr && attr.kind == Kind::Directory)
+    }
+
+    fn read_attributes(&self, caller: &Caller, ino: Ino) -> Result<(Attr, Promised)> {
+        self.state.may_read(caller)?;
+        self.access.check_scope(caller, ino)?;
+        let promised = self.coherence.promise_attr(caller, ino);
+        Ok((resolve::attr(&*self.state.store, ino)?, promised))
     }
 
     /// The attributes and all extended attributes of an inode.

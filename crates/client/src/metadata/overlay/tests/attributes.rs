@@ -51,14 +51,46 @@ fn refused_early_setattr_drops_the_cached_attributes() {
 }
 
 #[test]
-fn early_setattr_needs_a_delegation_and_a_confirmed_create() {
+fn early_setattr_needs_a_delegation() {
     let (metadata, dir) = delegated();
     let file = make(&metadata, dir, 1).unwrap();
-    assert!(metadata.change_early(file.ino, mode(0o600), at(5), |_| true).is_none());
     let what = v1::inval_item::What::Undelegate(dir.0);
     let items = vec![v1::InvalItem { what: Some(what) }];
     metadata.push(&v1::Inval { seq: 7, items });
     assert!(metadata.change_early(dir, mode(0o700), at(5), |_| true).is_none());
+    assert!(metadata.change_early(file.ino, mode(0o600), at(5), |_| true).is_none());
+}
+
+fn chmod(metadata: &Metadata, ino: Ino, bits: u32) -> LocalChange {
+    let change = |_: &Attr, _: Option<&Xattrs>| Some(AttrChange { set: mode(bits), xattrs: None });
+    metadata.apply_early(ino, at(5), change).unwrap()
+}
+
+#[test]
+fn early_setattr_of_a_new_file_expects_the_version_of_its_create_and_outlasts_that_reply() {
+    for has_commit in [false, true] {
+        let (metadata, dir) = delegated();
+        let (stamp, file) = (metadata.stamp(), make(&metadata, dir, 1).unwrap());
+        if has_commit {
+            metadata.begin_first_commit(file.ino);
+        }
+        let created = Attr { attr_ver: file.attr_ver + u64::from(has_commit), size: 9, ..file };
+        assert_eq!(chmod(&metadata, created.ino, 0o600).version, created.attr_ver);
+        let parent = metadata.attr(dir).unwrap();
+        metadata.confirm_create(stamp, &promised(10), parent, &name(1), created.clone());
+        assert_eq!(shown(&metadata, created.ino), (0o600, 0, 9));
+        assert_eq!(chmod(&metadata, created.ino, 0o640).version, created.attr_ver + 1);
+    }
+}
+
+#[test]
+fn postponed_file_keeps_its_attributes_when_an_early_setattr_is_cancelled() {
+    let (metadata, dir) = delegated();
+    let file = make(&metadata, dir, 1).unwrap();
+    let change = chmod(&metadata, file.ino, 0o600);
+    metadata.still_deferred(file.ino);
+    metadata.undo(&change);
+    assert_eq!(metadata.attr(file.ino), Some(file));
 }
 
 #[test]
