@@ -1,5 +1,7 @@
 //! Exact RPC counts for each operation.
 
+mod jobs;
+
 mod locks;
 
 use dfs_tests::budget::{self, Calls};
