@@ -77,12 +77,20 @@ fn covers(client: &Client, dir: Option<Ino>, targets: &[Ino]) -> bool {
     targets.iter().any(is_below)
 }
 
+/// Whether a lost hold decides about a change. A file that is itself locked exclusively follows the
+/// rules of that lock.
+fn concerns(client: &Client, hold: &Hold, targets: &[Ino]) -> bool {
+    let mut unlocked = targets.to_vec();
+    unlocked.retain(|ino| *ino != hold.ino && !client.locks.has_exclusive(*ino));
+    covers(client, hold.dir, &unlocked)
+}
+
 /// The lost holds that can concern a change at `position`.
 fn lost_holds(client: &Client, position: u64, targets: &[Ino]) -> Vec<Hold> {
     let holders = &client.pending.holders;
     let mut lost =
         holders.with(|all| Vec::from_iter(all.lost().filter(|it| it.spans(position)).cloned()));
-    lost.retain(|hold| covers(client, hold.dir, targets));
+    lost.retain(|hold| concerns(client, hold, targets));
     lost
 }
 
@@ -121,7 +129,7 @@ fn lost_with_earlier_mount(client: &Client, stamp: Stamp, targets: &[Ino]) -> Op
             span: 0..u64::MAX,
             ..Hold::default()
         };
-        let is_stopped = covers(client, hold.dir, targets)
+        let is_stopped = concerns(client, &hold, targets)
             && hold.stops(stamp, &Inspector { client, device: Some(&device) })
             && client.locks.confirm_lost(ino);
         is_stopped.then_some(ino)

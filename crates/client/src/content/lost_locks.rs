@@ -62,8 +62,9 @@ pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
 
 fn check_caller(services: &Services, subjects: &[Subject]) -> Result<()> {
     let is_locked = |place: &Place| {
-        let mut lost = services.client.locks.lost_exclusive().into_iter();
-        lost.any(|ino| place_of(services, ino).as_ref() == Some(place))
+        let mut lost = services.client.locks.lost_exclusive();
+        services.client.pending.holders.with(|all| lost.extend(all.lost().map(|hold| hold.ino)));
+        lost.into_iter().any(|ino| place_of(services, ino).as_ref() == Some(place))
     };
     let target = |subject: &Subject| match subject {
         Subject::Opened(place) if is_locked(place) => None,
