@@ -8,6 +8,7 @@ pub(crate) mod change;
 pub(crate) mod early;
 mod hooks;
 pub(crate) mod lock_holders;
+pub(crate) mod lock_rights;
 mod open_dirs;
 mod replies;
 mod succession;
@@ -21,7 +22,7 @@ use crate::config::Config;
 use crate::handover::Table;
 use crate::interrupt;
 use crate::kernel::KernelCache;
-use crate::locks::{HeldLocks, rights};
+use crate::locks::HeldLocks;
 use crate::metadata::{Key, Metadata};
 use crate::metrics::Metrics;
 use crate::pending::Pending;
@@ -59,6 +60,7 @@ pub struct Client {
     pub metadata: Metadata,
     /// Record locks held here.
     pub locks: HeldLocks,
+    lock_rights: lock_rights::Rights,
     /// The kernel's caches.
     pub kernel: Arc<dyn KernelCache>,
     /// Changes acknowledged locally that the server has not confirmed yet.
@@ -134,6 +136,7 @@ impl Client {
             session,
             rpc,
             locks: HeldLocks::new(table.clone()),
+            lock_rights: lock_rights::Rights::new(&table),
             kernel,
             pending: Pending::new(table),
             succession: Succession::default(),
@@ -152,7 +155,7 @@ impl Client {
     /// Starts the control thread, which renews the lease and receives invalidations. Call once.
     pub fn run(self: &Arc<Self>) -> Result<()> {
         let me: Weak<Client> = Arc::downgrade(self);
-        rights::start(self);
+        lock_rights::start(self);
         self.session.run(me)
     }
 

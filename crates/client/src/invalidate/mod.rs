@@ -6,9 +6,9 @@
 
 mod moved;
 
+use crate::client::lock_rights;
 use crate::client::{BoxFuture, Client, lock_holders};
 use crate::kernel::StaleEntry;
-use crate::locks::rights;
 use crate::metadata::{Key, ReleasedPromises, Stale};
 use crate::pending::creates::PendingCreate;
 use crate::session::Events;
@@ -99,7 +99,7 @@ impl Events for Client {
 
     fn recall(&self, recall: v1::Recall) {
         if recall.lock_right != 0 {
-            rights::recall(self, Ino(recall.ino), recall.lock_right);
+            lock_rights::recall(self, Ino(recall.ino), recall.lock_right);
         } else if let Some(hooks) = self.hooks() {
             hooks.recall(recall);
         }
@@ -125,7 +125,7 @@ impl Events for Client {
 
     fn lost(&self, lost: v1::Lost) {
         if let Some(v1::lost::What::Locks(_)) = lost.what {
-            let (ino, has_locks) = (Ino(lost.ino), rights::lose(self, Ino(lost.ino)));
+            let (ino, has_locks) = (Ino(lost.ino), lock_rights::lose(self, Ino(lost.ino)));
             if has_locks {
                 self.locks.forget(ino);
             }
@@ -141,7 +141,7 @@ impl Events for Client {
     }
 
     fn lapsed(&self, since: BootTime) {
-        rights::end_all(self);
+        lock_rights::end_all(self);
         let stale = self.metadata.drop_all(since);
         self.kernel.bump_epoch();
         self.forget_in_kernel(stale, None);
@@ -164,7 +164,7 @@ impl Events for Client {
     }
 
     fn restarted(&self) -> v1::ReclaimReq {
-        rights::end_all(self);
+        lock_rights::end_all(self);
         self.pending.creates.drop_reserved();
         let stale = self.metadata.drop_all(self.clock.now());
         self.kernel.bump_epoch();
@@ -193,7 +193,7 @@ impl Events for Client {
     }
 
     fn replaced(&self) {
-        rights::end_all(self);
+        lock_rights::end_all(self);
         self.pending.creates.drop_reserved();
         self.metadata.forget_releases();
         let lost = self.locks.forget_all();

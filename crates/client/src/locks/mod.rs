@@ -1,11 +1,13 @@
 //! The record locks this client holds, kept so that they can be reclaimed after a server restart.
 //!
-//! The server grants the locks, or [`rights`] does. This module tracks them, split as in fcntl(2).
+//! The server grants the locks, or the client does under a right. This module only tracks them.
 
+mod by_inode;
 pub(crate) mod detached;
 mod record;
 mod reliance;
-pub(crate) mod rights;
+
+pub(crate) use by_inode::comparable;
 
 use crate::handover::{self, Key, Loss, Table};
 use crate::types::RecordLock;
@@ -46,7 +48,6 @@ pub struct HeldLocks {
     pub(crate) resending: tokio::sync::Mutex<()>,
     /// Notified when an owner has unlocked a range.
     pub(crate) released: tokio::sync::Notify,
-    rights: rights::Rights,
     table: Table,
 }
 
@@ -112,7 +113,7 @@ impl HeldLocks {
             ranges.for_each(|it| it.has_refusal = it.exclusive);
         }
         let locks = Mutex::new(Locks { held, lost: load(LOST), ..Locks::default() });
-        HeldLocks { locks, rights: rights::Rights::new(&table), table, ..HeldLocks::default() }
+        HeldLocks { locks, table, ..HeldLocks::default() }
     }
 
     /// Reads the locks that earlier mounts have recorded in a directory, and starts recording there.

@@ -7,9 +7,9 @@
 
 use super::unlocks;
 use super::{RecordLock, Vfs};
+use crate::client::lock_rights::{self, Request};
 use crate::content::{lock_holders, lost_locks};
 use crate::locks::range_of;
-use crate::locks::rights::{self, Request};
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::lock::{Kind, LocalDecision};
@@ -64,7 +64,7 @@ impl Vfs {
 
     /// Another owner's lock that conflicts with `lock`, if any (F_GETLK).
     pub async fn getlk(&self, ino: Ino, lock: &RecordLock) -> Result<Option<RecordLock>> {
-        if let Some(held) = rights::test(&self.client, ino, lock) {
+        if let Some(held) = lock_rights::test(&self.client, ino, lock) {
             return Ok(held);
         }
         let _running = Request::after_return(&self.client, ino).await?;
@@ -140,14 +140,15 @@ impl Vfs {
         ends_exclusive: bool,
         wait: bool,
     ) -> Result<Option<Attr>> {
-        if !rights::is_usable(&self.client, ino) {
+        if !lock_rights::is_usable(&self.client, ino) {
             return Ok(None);
         }
         if ends_exclusive {
             self.complete_pending_changes().await?;
         }
         let attr = self.client.attr(ino).await?;
-        match rights::lock(&self.client, ino, (lock, self.is_single_client_lock(ino, lock)), wait) {
+        let one_client = self.is_single_client_lock(ino, lock);
+        match lock_rights::lock(&self.client, ino, (lock, one_client), wait) {
             LocalDecision::Granted => self.record_locks(ino, lock.owner),
             LocalDecision::WouldBlock => return Err(Code::WouldBlock.into()),
             LocalDecision::AskServer => return Ok(None),
@@ -248,9 +249,9 @@ impl Vfs {
         }
         lost_locks::refuse_stores(&self.content.services, ino, lock).await;
         let saved = self.release_fence(ino).await;
-        if rights::is_usable(&self.client, ino)
+        if lock_rights::is_usable(&self.client, ino)
             && self.complete_pending_changes().await.is_ok()
-            && rights::unlock(&self.client, ino, lock)
+            && lock_rights::unlock(&self.client, ino, lock)
         {
             self.record_locks(ino, lock.owner);
             return saved;

@@ -6,11 +6,11 @@
 use super::{Entry, OpenFlags, Opened, Vfs};
 use crate::cache::Cache;
 use crate::client::Client;
+use crate::client::lock_rights;
 use crate::config::{Config, RetryPolicy};
 use crate::content::takeover::Inherited;
 use crate::handover::{HandleEntry, Key, Kind, Loss, Table};
 use crate::kernel::KernelCache;
-use crate::locks::rights;
 use crate::pending::journal::Journal;
 use crate::pending::replay::{self, Successor};
 use crate::session::{Events, Session, SessionEntry};
@@ -107,7 +107,7 @@ impl Takeover {
     /// Errors: those of the cache; `TooOld`; `Invalid` for another file system.
     pub async fn complete(self, ready: impl FnOnce()) -> Result<()> {
         let (client, cache) = (&self.vfs.client, self.files.cache());
-        rights::start(client);
+        lock_rights::start(client);
         crate::client::lock_holders::restore(client);
         let is_same_session = client.session.reestablish(&self.session, self.first_number).await?;
         if !is_same_session {

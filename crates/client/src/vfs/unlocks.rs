@@ -4,8 +4,8 @@
 //! The program that held one may be gone by then.
 
 use crate::client::Client;
+use crate::client::lock_rights::Request;
 use crate::interrupt;
-use crate::locks::rights::Request;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1::UnlockReq;

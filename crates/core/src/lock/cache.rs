@@ -6,7 +6,8 @@
 
 use super::ranges::HeldLocks;
 use super::recent::Recent;
-use super::{Kind, LOCKS_PER_RIGHT, RecordLock};
+use super::rights::LOCKS_PER_RIGHT;
+use super::{Kind, RecordLock};
 use crate::{BootTime, Ino};
 use std::collections::BTreeMap;
 use std::time::Duration;

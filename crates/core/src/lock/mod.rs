@@ -13,11 +13,12 @@
 //! thread may release an open-file lock (fcntl(2)). A `flock` lock whose mode cannot be changed
 //! immediately is lost, as flock(2) specifies.
 //!
-//! The only session that uses an inode's locks can get a [`Right`] to grant them itself.
+//! The only session that uses an inode's locks can get a right to grant them itself.
 
 mod cache;
 mod graph;
 mod ranges;
+mod recall;
 mod recent;
 mod rights;
 mod table;
@@ -26,7 +27,9 @@ mod weight;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
 pub use cache::{LocalDecision, RIGHT_IDLE, Recalled, RightCache, first_conflict};
+#[doc(hidden)]
 pub use rights::{LOCKS_PER_RIGHT, Right};
 pub use table::LockTable;
 

@@ -102,7 +102,8 @@ impl LockTable {
         let obstacle = self.blocker(ino, &want.lock);
         self.rights.record_use(want.since, ino, want.lock.owner.session);
         if obstacle == Blocker::Right || obstacle == Blocker::Others && want.wait {
-            self.contend_for_right(want.since, ino);
+            self.rights.record_contention(want.since, ino);
+            self.rights.recall(want.since, ino);
         }
         if obstacle == Blocker::Others && want.lock.kind == Kind::Flock {
             self.clear(ino, (want.lock.owner, Kind::Flock), Range::ALL);

@@ -1,7 +1,6 @@
 //! Acquiring, releasing and rescuing leases and tokens (PROTOCOL 4.1, 4.4, 2.3).
 
 use super::request::LeaseRequest;
-use super::rights;
 use super::slots::LockSlots;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::mutation::Guard;
@@ -10,6 +9,7 @@ use crate::nameserver::namespace::late_journals;
 use crate::nameserver::namespace::lock_check::LockCheck;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
+use crate::nameserver::state::lock_rights;
 use crate::nameserver::state::machines::Machines;
 use crate::nameserver::state::recall_pause::RecallPause;
 use crate::nameserver::{Caller, resolve};
@@ -263,7 +263,7 @@ impl Leases {
         self.state.lock().admit(self.state.clock.now(), caller)?;
         let old = Guard { ino, grant: GrantId(old_fence.0), fence: old_fence };
         let first = self.state.inspect().rescued.get(&old_fence).copied().unwrap_or(old_fence);
-        Box::pin(rights::recall(&self.state, ino..=ino, rights::BRIEF_WAIT)).await;
+        Box::pin(lock_rights::recall(&self.state, ino..=ino, lock_rights::BRIEF_WAIT)).await;
         let allowed = Box::pin(late_journals::check(&self.state, &self.access, caller, old)).await;
         let allowed = allowed.and(self.state.lock().may_rescue(caller.sid, ino));
         // The old lease still exists if these checks have fenced its commit.

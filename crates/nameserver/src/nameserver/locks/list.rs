@@ -6,12 +6,12 @@
 
 use super::leases::grant_to;
 use super::record::held_to;
-use super::rights;
 use crate::nameserver::namespace::lock_check::LockCheck;
 use crate::nameserver::op;
 use crate::nameserver::replies::wire_size;
 use crate::nameserver::resolve::PERSISTENT_LOCK_XATTR;
 use crate::nameserver::state::State;
+use crate::nameserver::state::lock_rights;
 use crate::storage::metadata::codec;
 use dfs_core::page::{Key, Page, PageRequest};
 use dfs_core::persistent_lock::{Holder, Holders};
@@ -61,7 +61,8 @@ impl LockList {
             let interrupted = |_| FsError::new(Code::Io, "listing the locks was interrupted");
             parts.push(read.await.map_err(interrupted)??);
         }
-        let _suspension = rights::suspend(&self.state, Ino(page.start.0)..=Ino(u64::MAX)).await;
+        let _suspension =
+            lock_rights::suspend(&self.state, Ino(page.start.0)..=Ino(u64::MAX)).await;
         parts.push(self.lock_page(page));
         if types.leases {
             parts.push(self.lease_page(page));
@@ -70,8 +71,9 @@ impl LockList {
     }
 
     /// Like [`blockers`](Self::blockers), after the recall of the inode's lock right.
+    #[doc(hidden)]
     pub async fn locks_of(&self, ino: Ino) -> Result<Vec<LockInfo>> {
-        let _suspension = rights::suspend(&self.state, ino..=ino).await;
+        let _suspension = lock_rights::suspend(&self.state, ino..=ino).await;
         self.blockers(ino)
     }
 

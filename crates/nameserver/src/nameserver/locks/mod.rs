@@ -17,7 +17,6 @@ pub(crate) mod persistent;
 pub mod record;
 #[doc(hidden)]
 pub mod request;
-pub(crate) mod rights;
 pub(crate) mod slots;
 #[cfg(test)]
 mod tests;

@@ -1,13 +1,13 @@
 //! Record locks across clients (PROTOCOL 4.6): fcntl ranges, and flock.
 
-use super::rights;
 use crate::nameserver::namespace::access::Access;
 use crate::nameserver::state::State;
+use crate::nameserver::state::lock_rights;
 use crate::nameserver::state::machines::Machines;
 use crate::nameserver::{Caller, resolve};
 use dfs_core::lock::{self, Kind, LOCKS_PER_RIGHT, Owner, RecordLock};
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result, SessionId};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,6 +92,7 @@ impl RecordLocks {
 
     /// Grants a right to a caller that has just taken a lock, if nobody else uses the inode's locks.
     /// Returns its ID.
+    #[doc(hidden)]
     pub fn grant_right(&self, caller: &Caller, ino: Ino) -> Option<u64> {
         let (now, mut machines) = (self.state.clock.now(), self.state.lock());
         if machines.right_suspensions > 0 || machines.admit(now, caller).is_err() {
@@ -106,6 +107,7 @@ impl RecordLocks {
     }
 
     /// Ends a right of the caller, and adopts the locks that it reports.
+    #[doc(hidden)]
     pub fn return_right(
         &self,
         caller: &Caller,
@@ -114,7 +116,7 @@ impl RecordLocks {
     ) -> Result<()> {
         let count = right.locks.len();
         require!(count <= LOCKS_PER_RIGHT, Invalid, "{count} locks are too many for one right");
-        let locks = right.locks.iter().map(|claim| claimed_lock(caller.sid, claim));
+        let locks = right.locks.iter().map(|claim| lock_rights::claimed_lock(caller.sid, claim));
         let locks = locks.collect::<Result<Vec<_>>>()?;
         let (now, mut machines) = (self.state.clock.now(), self.state.lock());
         machines.admit(now, caller)?;
@@ -142,6 +144,7 @@ impl RecordLocks {
     }
 
     /// Like [`test_lock`](Self::test_lock), after the recall of another session's right.
+    #[doc(hidden)]
     pub async fn find_conflict(
         &self,
         caller: &Caller,
@@ -156,7 +159,7 @@ impl RecordLocks {
         if !held.as_ref().is_some_and(is_right) {
             return Ok(held);
         }
-        Box::pin(rights::contend(&self.state, ino, RECALL_WAIT)).await;
+        Box::pin(lock_rights::contend(&self.state, ino, RECALL_WAIT)).await;
         test()
     }
 
@@ -173,13 +176,6 @@ impl RecordLocks {
         }
         Ok(self.state.lock().locks.test(ino, lock))
     }
-}
-
-/// Converts a lock that a session claims to hold. Fails with `Invalid` for an empty range.
-pub(crate) fn claimed_lock(session: SessionId, claim: &v1::ReclaimLock) -> Result<RecordLock> {
-    let v1::ReclaimLock { owner, pid, exclusive, one_client, start, end, .. } = *claim;
-    let (owner, kind) = (Owner { session, owner }, convert::lock_kind_from(claim.kind()));
-    Ok(RecordLock { owner, kind, pid, exclusive, one_client, range: lock::range_of(start, end)? })
 }
 
 /// Converts a held lock to its wire form.

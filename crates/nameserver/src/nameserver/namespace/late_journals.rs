@@ -4,10 +4,10 @@
 //! conflict. The next reader would use it to roll the newer commits back.
 
 use super::access::Access;
-use crate::nameserver::locks::rights;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::state::State;
 use crate::nameserver::state::absences::is_newer;
+use crate::nameserver::state::lock_rights;
 use crate::nameserver::{Caller, resolve};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
@@ -34,7 +34,7 @@ pub(crate) async fn check(
 ) -> Result<()> {
     access.prepare_name_index().await;
     let Some(database) = database_of(state, caller, ino)? else { return Ok(()) };
-    let _suspension = rights::suspend(state, database.ino..=database.ino).await;
+    let _suspension = lock_rights::suspend(state, database.ino..=database.ino).await;
     let journal = resolve::attr(&*state.store, ino)?;
     let (machines, sid) = (state.inspect(), caller.sid);
     let (author, now) = machines.author_now(sid);

@@ -6,8 +6,8 @@
 use super::Sessions;
 use super::control::lost_to;
 use crate::nameserver::Caller;
-use crate::nameserver::locks::record::claimed_lock;
 use crate::nameserver::resolve::objects_of;
+use crate::nameserver::state::lock_rights::claimed_lock;
 use crate::nameserver::state::machines::Machines;
 use dfs_core::grant::{self, Mode};
 use dfs_core::lock;

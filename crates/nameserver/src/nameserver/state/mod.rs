@@ -14,6 +14,7 @@ pub(super) mod closes;
 pub(crate) mod delegation_table;
 pub(crate) mod journal;
 pub(crate) mod lapses;
+pub(crate) mod lock_rights;
 pub(crate) mod machines;
 pub(crate) mod outbox;
 pub(crate) mod preallocated;

@@ -4,15 +4,15 @@
 //! Its mutex is held while the locks change under a right, so that a return reports all of them. It
 //! precedes the mutex of the locks. The lease is checked outside of it, because a lapse takes it.
 
-use super::HeldRange;
-use crate::client::Client;
+use super::Client;
 use crate::config::RetryPolicy;
 use crate::handover::{Key, Kind, Table};
+use crate::locks::comparable;
 use crate::types::RecordLock;
 use crate::wait;
 use dfs_core::access::Credentials;
-use dfs_core::lock::{self, LocalDecision, Owner, Recalled, RightCache};
-use dfs_core::{Code, FsError, Ino, Result, SessionId};
+use dfs_core::lock::{self, LocalDecision, Recalled, RightCache};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock, Weak};
@@ -46,14 +46,14 @@ impl Rights {
 
 /// Begins to return the rights of an earlier daemon. Call it before the session's first event.
 pub(crate) fn start(client: &Arc<Client>) {
-    client.locks.rights.client.get_or_init(|| Arc::downgrade(client));
+    client.lock_rights.client.get_or_init(|| Arc::downgrade(client));
     end_all(client);
 }
 
 /// Whether the client can decide on the locks of an inode at the moment.
 pub(crate) fn is_usable(client: &Client, ino: Ino) -> bool {
     client.session.lease_left().is_some()
-        && client.locks.rights.cache.lock().use_right(client.clock.now(), ino)
+        && client.lock_rights.cache.lock().use_right(client.clock.now(), ino)
 }
 
 /// Decides on a lock request, and records a granted lock.
@@ -66,9 +66,9 @@ pub(crate) fn lock(
     if client.session.lease_left().is_none() {
         return LocalDecision::AskServer;
     }
-    let mut cache = client.locks.rights.cache.lock();
-    let wanted = HeldRange::new(lock, one_client).of_owner(lock.owner);
-    let decision = cache.lock(client.clock.now(), ino, &held(client, ino), (&wanted, wait));
+    let mut cache = client.lock_rights.cache.lock();
+    let wanted = comparable(lock, one_client);
+    let decision = cache.lock(client.clock.now(), ino, &client.locks.of(ino), (&wanted, wait));
     if decision == LocalDecision::Granted {
         client.locks.add(ino, lock, one_client);
     }
@@ -80,8 +80,8 @@ pub(crate) fn unlock(client: &Client, ino: Ino, lock: &RecordLock) -> bool {
     if client.session.lease_left().is_none() {
         return false;
     }
-    let mut cache = client.locks.rights.cache.lock();
-    let is_local = cache.may_change(client.clock.now(), ino, held(client, ino).len());
+    let mut cache = client.lock_rights.cache.lock();
+    let is_local = cache.may_change(client.clock.now(), ino, client.locks.of(ino).len());
     if is_local {
         client.locks.remove(ino, lock);
     }
@@ -91,12 +91,12 @@ pub(crate) fn unlock(client: &Client, ino: Ino, lock: &RecordLock) -> bool {
 /// The result of F_GETLK; `None` if only the server knows it.
 pub(crate) fn test(client: &Client, ino: Ino, lock: &RecordLock) -> Option<Option<RecordLock>> {
     client.session.lease_left()?;
-    let mut cache = client.locks.rights.cache.lock();
+    let mut cache = client.lock_rights.cache.lock();
     if !cache.use_right(client.clock.now(), ino) {
         return None;
     }
-    let wanted = HeldRange::new(lock, false).of_owner(lock.owner);
-    Some(lock::first_conflict(&held(client, ino), &wanted).map(|held| RecordLock {
+    let wanted = comparable(lock, false);
+    Some(lock::first_conflict(&client.locks.of(ino), &wanted).map(|held| RecordLock {
         owner: held.owner.owner,
         kind: held.kind,
         pid: held.pid,
@@ -118,7 +118,7 @@ impl<'a> Request<'a> {
     pub(crate) async fn after_return(client: &'a Client, ino: Ino) -> Result<Request<'a>> {
         loop {
             {
-                let mut cache = client.locks.rights.cache.lock();
+                let mut cache = client.lock_rights.cache.lock();
                 if !cache.has_right(ino) {
                     cache.begin_request(ino);
                     return Ok(Request { client, ino });
@@ -131,7 +131,7 @@ impl<'a> Request<'a> {
 
     /// Begins a request immediately. It must not be sent before [`Request::ready`].
     pub(crate) fn begin(client: &'a Client, ino: Ino) -> Request<'a> {
-        let mut cache = client.locks.rights.cache.lock();
+        let mut cache = client.lock_rights.cache.lock();
         cache.begin_request(ino);
         begin_return(client, &mut cache, ino);
         Request { client, ino }
@@ -140,7 +140,7 @@ impl<'a> Request<'a> {
     /// Waits for the return of the inode's right. Errors: `Interrupted` while the server is
     /// unresponsive; `Io` when a soft mount times out; the server's refusal of this client.
     pub(crate) async fn ready(&self) -> Result<()> {
-        if !self.client.locks.rights.cache.lock().has_right(self.ino) {
+        if !self.client.lock_rights.cache.lock().has_right(self.ino) {
             return Ok(());
         }
         Box::pin(until_returned(self.client, self.ino)).await
@@ -148,7 +148,7 @@ impl<'a> Request<'a> {
 
     /// Whether this lock request should ask for a right.
     pub(crate) fn wants_right(&self) -> bool {
-        self.client.locks.rights.cache.lock().wants_right(self.client.clock.now(), self.ino)
+        self.client.lock_rights.cache.lock().wants_right(self.client.clock.now(), self.ino)
     }
 
     /// Ends the request with the right in its reply; 0 stands for none.
@@ -157,25 +157,25 @@ impl<'a> Request<'a> {
         if id == 0 {
             return;
         }
-        let mut cache = client.locks.rights.cache.lock();
-        if !cache.accept(client.clock.now(), ino, id, held(client, ino).len()) {
+        let mut cache = client.lock_rights.cache.lock();
+        if !cache.accept(client.clock.now(), ino, id, client.locks.of(ino).len()) {
             return spawn_return(client, ino, id, None);
         }
         client.table().put(Kind::LockRight.of(ino.0), || id);
-        let weak = client.locks.rights.client.get().cloned().unwrap_or_default();
+        let weak = client.lock_rights.client.get().cloned().unwrap_or_default();
         dfs_threads::spawn_on(&client.runtime, return_when_idle(weak, ino, id));
     }
 }
 
 impl Drop for Request<'_> {
     fn drop(&mut self) {
-        self.client.locks.rights.cache.lock().end_request(self.ino);
+        self.client.lock_rights.cache.lock().end_request(self.ino);
     }
 }
 
 /// Handles the server's recall of a right.
 pub(crate) fn recall(client: &Client, ino: Ino, id: u64) {
-    let mut cache = client.locks.rights.cache.lock();
+    let mut cache = client.lock_rights.cache.lock();
     if cache.recalled(ino, id) == Recalled::Unknown {
         spawn_return(client, ino, id, None);
     }
@@ -184,7 +184,7 @@ pub(crate) fn recall(client: &Client, ino: Ino, id: u64) {
 
 /// Stops using all rights, because the server may no longer honour them.
 pub(crate) fn end_all(client: &Client) {
-    let mut cache = client.locks.rights.cache.lock();
+    let mut cache = client.lock_rights.cache.lock();
     for ino in cache.inodes() {
         begin_return(client, &mut cache, ino);
     }
@@ -193,44 +193,23 @@ pub(crate) fn end_all(client: &Client) {
 /// Handles a report that the locks of an inode are lost. Returns whether a program may rely on one.
 /// If none does, the server has only revoked an idle right.
 pub(crate) fn lose(client: &Client, ino: Ino) -> bool {
-    let mut cache = client.locks.rights.cache.lock();
+    let mut cache = client.lock_rights.cache.lock();
     begin_return(client, &mut cache, ino);
     cache.has_requests(ino)
-        || !held(client, ino).is_empty()
+        || !client.locks.of(ino).is_empty()
         || client.locks.unsent.lock().iter().any(|request| request.ino == ino.0)
-}
-
-/// The held locks of an inode.
-fn held(client: &Client, ino: Ino) -> Vec<lock::RecordLock> {
-    each_held(client, ino, |owner, held| held.of_owner(owner))
-}
-
-fn each_held<T>(client: &Client, ino: Ino, convert: impl Fn(u64, &HeldRange) -> T) -> Vec<T> {
-    let all = client.locks.all();
-    let owners = all.held.range((ino, 0)..=(ino, u64::MAX));
-    let locks = owners.flat_map(|((_, owner), held)| held.iter().map(move |it| (*owner, it)));
-    locks.map(|(owner, held)| convert(owner, held)).collect()
-}
-
-impl HeldRange {
-    /// Only the locks of one client are compared, so the session does not matter.
-    fn of_owner(&self, owner: u64) -> lock::RecordLock {
-        let HeldRange { range, kind, exclusive, one_client, pid, .. } = *self;
-        let owner = Owner { session: SessionId(0), owner };
-        lock::RecordLock { owner, kind, pid, exclusive, one_client, range }
-    }
 }
 
 fn begin_return(client: &Client, cache: &mut RightCache, ino: Ino) {
     if let Some(id) = cache.end(ino) {
-        let locks = each_held(client, ino, |owner, held| held.claim(ino, owner));
+        let locks = client.locks.claims_of(ino);
         spawn_return(client, ino, id, Some(locks));
     }
 }
 
 /// `locks` is `None` for a right that was not accepted.
 fn spawn_return(client: &Client, ino: Ino, id: u64, locks: Option<Vec<v1::ReclaimLock>>) {
-    let weak = client.locks.rights.client.get().cloned().unwrap_or_default();
+    let weak = client.lock_rights.client.get().cloned().unwrap_or_default();
     let right =
         v1::ReturnedLockRight { id, unused: locks.is_none(), locks: locks.unwrap_or_default() };
     dfs_threads::spawn_on(&client.runtime, send_return(weak, ino, right));
@@ -257,8 +236,8 @@ async fn send_return(client: Weak<Client>, ino: Ino, right: v1::ReturnedLockRigh
             }
             Ok(_) if is_accepted => {
                 client.table().remove(Kind::LockRight.of(ino.0));
-                client.locks.rights.cache.lock().returned(ino);
-                return client.locks.rights.returned.notify_waiters();
+                client.lock_rights.cache.lock().returned(ino);
+                return client.lock_rights.returned.notify_waiters();
             }
             _ => return,
         }
@@ -270,7 +249,7 @@ async fn send_return(client: Weak<Client>, ino: Ino, right: v1::ReturnedLockRigh
 async fn return_when_idle(client: Weak<Client>, ino: Ino, id: u64) {
     let time_left = || {
         let client = client.upgrade()?;
-        let mut cache = client.locks.rights.cache.lock();
+        let mut cache = client.lock_rights.cache.lock();
         let left = cache.idle_at(ino, id)?.since(client.clock.now());
         if left.is_zero() {
             begin_return(&client, &mut cache, ino);
@@ -284,7 +263,7 @@ async fn return_when_idle(client: Weak<Client>, ino: Ino, id: u64) {
 }
 
 async fn until_returned(client: &Client, ino: Ino) -> Result<()> {
-    let rights = &client.locks.rights;
+    let rights = &client.lock_rights;
     let is_over = || (!rights.cache.lock().is_returning(ino)).then_some(());
     let returned = async {
         tokio::select! {

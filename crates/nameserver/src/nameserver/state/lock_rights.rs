@@ -1,8 +1,10 @@
 //! Waits for lock rights, whose holders know the real locks of a file
 //! (`docs/internals/design/cached-locks.md`).
 
-use crate::nameserver::state::State;
-use dfs_core::Ino;
+use super::State;
+use dfs_core::lock::{self, Owner, RecordLock};
+use dfs_core::{Ino, Result, SessionId};
+use dfs_proto::{convert, v1};
 use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::time::Duration;
@@ -45,6 +47,13 @@ pub(crate) async fn contend(state: &State, ino: Ino, limit: Duration) {
         Vec::new()
     });
     recall(state, ino..=ino, limit).await;
+}
+
+/// Converts a lock that a session claims to hold. Fails with `Invalid` for an empty range.
+pub(crate) fn claimed_lock(session: SessionId, claim: &v1::ReclaimLock) -> Result<RecordLock> {
+    let v1::ReclaimLock { owner, pid, exclusive, one_client, start, end, .. } = *claim;
+    let (owner, kind) = (Owner { session, owner }, convert::lock_kind_from(claim.kind()));
+    Ok(RecordLock { owner, kind, pid, exclusive, one_client, range: lock::range_of(start, end)? })
 }
 
 /// Prevents new rights while it exists.
