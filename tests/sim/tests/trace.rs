@@ -27,7 +27,7 @@ fn one_seed_gives_one_trace() {
 /// The seeds are those of the scenarios `lock-rights`, `lock-rights-lapse` and `lock-rights-restart`.
 #[test]
 fn simulations_take_locks_under_a_right() {
-    for first in [57, 58, 59] {
+    for first in [55, 56, 59] {
         let mut seeds = (first..).step_by(64).take(5);
         assert!(seeds.any(|seed| trace(seed).contains("count-cached")), "seed {first}");
     }

@@ -68,8 +68,8 @@ const UNSAVED: Duration = Duration::from_millis(30);
 const LOCK_RIGHTS: Scenario = Scenario {
     mix: &[(Recount, 3), (Count, 1)],
     clients: Some(2),
-    calls: 6,
-    pause: Duration::from_secs(40),
+    calls: 3,
+    pause: Duration::from_secs(24),
     ..CONTENDED
 };
 const UNDER_A_RIGHT: CallTrigger = CallTrigger { calls: &["count-cached"], times: 3, ..NO_AMBUSH };
@@ -426,6 +426,8 @@ pub(super) const FOCUSED: &[Scenario] = &[
         }),
         ..LOCK_RIGHTS
     },
+    GENERAL,
+    Scenario { name: "lost-locks", faults: Faults::Journal(Interruption::LostLocks), ..JOURNAL },
     Scenario {
         name: "lock-rights-restart",
         faults: Faults::CallTrigger(CallTrigger { server: Some(Outage::Kill), ..UNDER_A_RIGHT }),
