@@ -18,6 +18,8 @@ use std::path::Path;
 
 /// Bytes copied at a time.
 const COPY_STEP: u64 = 1024 * 1024;
+/// The largest unit of the page cache (a folio) with pages of 4 KiB.
+const FOLIO_MAX: u64 = 2 * 1024 * 1024;
 
 impl WorkingFile {
     /// Enters passthrough mode if the file is complete and verified, and returns whether it did.
@@ -76,7 +78,11 @@ impl WorkingFile {
     ) -> Result<()> {
         let tail = Range::new(size.min(state.map.size), u64::MAX);
         changed.iter().chain([&tail]).for_each(|range| state.map.forget(*range));
-        state.shorten(size)?;
+        let last_folio = Range::new(size - size % FOLIO_MAX, size);
+        match changed.iter().any(|range| range.covers(last_folio)) {
+            true => state.shorten_without_zeros(last_folio)?,
+            false => state.shorten(size)?,
+        }
         state.moved_to(ver, size);
         self.account(state)
     }
@@ -100,6 +106,23 @@ impl State {
         let cut =
             file.metadata().and_then(|m| if m.len() > size { file.set_len(size) } else { Ok(()) });
         cut.map_err(|e| self.err("set the size of", &e))
+    }
+
+    /// Truncates a passthrough file to the end of `last_folio`, whose bytes are outdated. The kernel
+    /// would zero the rest of that folio while readers copy from it, so the folio is replaced.
+    fn shorten_without_zeros(&self, last_folio: Range) -> Result<()> {
+        let Some(file) = self.disk_file()? else { return Ok(()) };
+        if file.metadata().map_err(|e| self.err("inspect", &e))?.len() <= last_folio.end {
+            return Ok(());
+        }
+        let mut bytes = vec![0; last_folio.len() as usize];
+        if file.read_exact_at(&mut bytes, last_folio.start).is_err() {
+            return self.shorten(last_folio.end);
+        }
+        self.shorten(last_folio.start)?;
+        // After a failure the file is too short until the new bytes arrive.
+        let _ = file.write_all_at(&bytes, last_folio.start);
+        Ok(())
     }
 
     /// `range` was read, and its bytes match their checksums.

@@ -5,6 +5,7 @@ use dfs_core::Ino;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
 use std::fs::OpenOptions;
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -127,4 +128,17 @@ fn passthrough_file_keeps_old_bytes_until_they_are_overwritten() {
     file.reset(3, 1000).unwrap();
     assert!(on_disk(&file) == base()[..1000], "truncated, not emptied");
     assert_eq!(file.missing(Range::ALL), [Range::new(0, 1000)]);
+}
+
+#[test]
+fn regression_shorter_version_does_not_zero_the_pages_that_a_passthrough_reader_has() {
+    let (_dir, _cache, file) = with_full_file();
+    assert!(file.enter_passthrough().unwrap());
+    // The pipe refers to the pages, like a read in progress.
+    let (disk, (mut from, to)) = (file.on_disk().unwrap().unwrap(), std::io::pipe().unwrap());
+    assert_eq!(rustix::fs::sendfile(to, disk, Some(&mut 0), 2000), Ok(2000));
+    file.reset(2, 1000).unwrap();
+    let mut bytes = Vec::new();
+    from.read_to_end(&mut bytes).unwrap();
+    assert!(bytes == base()[..2000] && on_disk(&file) == base()[..1000]);
 }
