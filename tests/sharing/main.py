@@ -40,8 +40,11 @@ Systems:
 {ROW_LIST}
 
 "cold" is a new mount with an empty cache, and "shared" follows a read of the whole tree by the
-other mount. In "alternate", the mounts take turns creating files in one directory. Each time
-includes an fsync of the directory. "rival/dfs" is the time of the faster rival divided by dfs's.
+other mount. In "alternate", the mounts take turns creating files in one directory; in
+"two-writers", each creates 200 concurrently. The rsync rows copy the tree of "untar", and then
+replace every file. "rewrite-one", "flock" and "sqlite-select" repeat their operation 200 times,
+and the other SQLite rows commit 100 transactions. Each time includes an fsync of the directory.
+"rival/dfs" is the time of the faster rival divided by dfs's.
 
 Requires root, and works in ${{DFS_TEST_DIR:-/var/tmp}}. With DFS_BIN_DIR nothing is built: dfs,
 dfs-server and dfs-fuse are taken from there. Keep the machine otherwise idle. Exits with 1 if a

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import tarfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +18,13 @@ GREP = "grep -rc --exclude-dir=.git import tree"
 CHECKSUMS = "find tree -name .git -prune -o -type f -exec cksum {} +"
 # The size of a directory depends on the file system.
 LISTING = r"-name .git -prune -o -type f -printf '%p %m %s\n' -o -printf '%p %m\n'"
+REPEAT = "for n in $(seq 200); do {} || exit; done"
+# Each statement is a transaction of its own.
+INSERTS = (
+    "{{ echo 'pragma journal_mode = {mode}; create table numbers (n);'; "
+    "seq -f 'insert into numbers values (%g);' 100; }} | sqlite3 -bail {mode}.db"
+)
+SUM = "sqlite3 {mode}.db 'select sum(n) from numbers'"
 
 
 @dataclass(frozen=True)
@@ -24,7 +32,8 @@ class Step:
     """A bash command that runs in the root of a mount.
 
     It must succeed, and print the same lines as in a local directory, in any order. `$A` and `$B`
-    are the mounts, `$ARCHIVE` is the tree, and the file `$SAMPLE` lists a third of its files.
+    are the mounts. The tree is in `$ARCHIVE` and in the directory `$SOURCE`, and the file `$SAMPLE`
+    lists a third of its files.
     """
 
     mount: str
@@ -117,6 +126,48 @@ ROWS = (
         setup=(Step("a", "mkdir turns"), Step("b", "ls turns")),
         checks=(Step("b", "cksum turns/*"), Step("a", "cksum turns/*")),
     ),
+    Row(
+        "two-writers",
+        Step(
+            "a",
+            'fill() { cd "$1/inbox" && ' + REPEAT.format('echo "$n" >"$2$n"') + "; } && "
+            '{ fill "$B" b & fill "$A" a; wait $!; }',
+        ),
+        setup=(Step("a", "mkdir inbox"),),
+        checks=(Step("b", "cksum inbox/*"), Step("a", "cksum inbox/*")),
+    ),
+    Row("rsync-in", Step("a", 'rsync -a "$SOURCE/" mirror')),
+    Row(
+        "rsync-changed",
+        Step("a", 'rsync -a --ignore-times "$SOURCE/" mirror'),
+        needs=("rsync-in",),
+        checks=(
+            Step("b", "find mirror -type f -exec cksum {} +"),
+            Step("b", r"find mirror -type f -printf '%p %m %Ts\n'"),
+        ),
+    ),
+    Row(
+        "rewrite-one",
+        Step("a", REPEAT.format('echo "$n" >counter')),
+        checks=(Step("b", "cat counter"),),
+    ),
+    Row(
+        "flock",
+        Step("a", "exec 9<lock && " + REPEAT.format("flock 9 && flock --unlock 9")),
+        setup=(Step("a", "touch lock"),),
+    ),
+    Row("sqlite-journal", Step("a", INSERTS.format(mode="delete"))),
+    Row(
+        "sqlite-select",
+        Step("a", "seq -f 'select n from numbers where n = %g;' 200 | sqlite3 -bail delete.db"),
+        needs=("sqlite-journal",),
+        checks=(Step("b", SUM.format(mode="delete")),),
+    ),
+    Row(
+        "sqlite-wal",
+        Step("a", INSERTS.format(mode="wal")),
+        checks=(Step("b", SUM.format(mode="wal")),),
+    ),
 )
 
 
@@ -147,13 +198,23 @@ def source_files(tree: Path) -> list[str]:
 
 def write_inputs(tree: Path, files: list[str], work: Path) -> dict[str, str]:
     """Write the input files of the steps, and return the variables that describe them."""
-    archive, sample = work / "tree.tar", work / "sample"
+    archive, source, sample = work / "tree.tar", work / "source", work / "sample"
     with tarfile.open(archive, "w", format=tarfile.GNU_FORMAT, dereference=True) as tar:
         for name in files:
             tar.add(tree / name, name, filter=owned_by_root)
+    for name in files:
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(tree / name, source / name)
+        # Other users must be able to read it.
+        (source / name).chmod(0o644)
     sample.write_text("".join(f"{name}\n" for name in files[2::3]))
-    # `alternate` creates about as many files as `shared-create`.
-    return {"ARCHIVE": str(archive), "SAMPLE": str(sample), "TURNS": str(max(1, len(files) // 6))}
+    return {
+        "ARCHIVE": str(archive),
+        "SOURCE": str(source),
+        "SAMPLE": str(sample),
+        # `alternate` creates about as many files as `shared-create`.
+        "TURNS": str(max(1, len(files) // 6)),
+    }
 
 
 def owned_by_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
