@@ -3,6 +3,7 @@
 use super::{LIMIT, count, draw_numbers, sync};
 use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::relay::Relay;
+use dfs_tests::restarts::Keeper;
 use dfs_tests::{budget, shell, sys, wait, world};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use std::fs::{self, File, Permissions};
@@ -77,6 +78,29 @@ fn budget_rsync_waits_only_to_replace_a_file() {
             "no wait for a new file and one for a changed file, in {} saves",
             saved.len()
         ));
+    });
+}
+
+/// The daemon dies before the replies arrive, so its successor finds the data unsaved.
+#[test]
+fn regression_time_that_follows_a_commit_in_flight_survives_a_restart() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let server = w.server_builder().long_session().start();
+        let relay = Relay::delayed(server.address(), ROUND_TRIP / 2);
+        let mount = w.mount_builder(&server, "a").source(relay.address().to_string());
+        let mount = mount.option("restart").start();
+        let (keeper, dir) = (Keeper::of(&mount), mount.at("drawing"));
+        draw_numbers(&server, &mount);
+        let daemon = keeper.daemon();
+        (1..=3).for_each(|version| save_like_rsync(&dir.join(version.to_string()), version));
+        daemon.kill();
+        keeper.until_served();
+        let other = w.mount(&server, "b");
+        for version in 1..=3 {
+            File::open(dir.join(version.to_string())).unwrap().sync_all().unwrap();
+            assert_eq!(attributes(&other.at(format!("drawing/{version}"))), (0o644, version, 8));
+        }
     });
 }
 

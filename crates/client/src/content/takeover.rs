@@ -116,7 +116,22 @@ impl Inherited {
                 services.client.table().remove(key);
             }
         }
+        self.keep_saved_mtimes().await;
         Ok(())
+    }
+
+    /// The earlier daemon may have sent the data of a closed file without recording the reply.
+    async fn keep_saved_mtimes(&self) {
+        let mut running = JoinSet::new();
+        for (file, _) in self.unsaved.iter().filter(|it| !self.content.has_writers(it.0.ino)) {
+            if running.len() >= CONCURRENCY {
+                running.join_next().await;
+            }
+            let (content, file) = (Arc::clone(&self.content), Arc::clone(file));
+            let check = async move { content.rescuer.keep_saved_mtime(&file).await };
+            running.spawn(dfs_threads::boxed(check));
+        }
+        running.join_all().await;
     }
 
     async fn set_times(&self, ino: Ino, staged: v1::SetAttr) -> Result<()> {

@@ -15,7 +15,7 @@ use crate::pending::queue::fences::Origin;
 use crate::pending::queue::lost_lock;
 use crate::pending::replay::{OwnCommit, OwnCommits};
 use crate::recovered::{Entry, Meta, REFUSALS, RecoveryArea};
-use dfs_core::attr::Attr;
+use dfs_core::attr::{Attr, SetTime};
 use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::loss::{self, Author, Reason, Stamp};
@@ -270,6 +270,17 @@ impl Rescuer {
         let (data, Attr { content_ver: ver, size, .. }) =
             (newest.data.unwrap_or_default(), newest.attr);
         (size == data.len() as u64 && is_saved_as(&working, &data)).then_some(Target { ver, size })
+    }
+
+    /// Makes the next commit keep the server's `mtime`, if it only repeats one of an earlier daemon.
+    /// A program may have set that time since.
+    pub(crate) async fn keep_saved_mtime(&self, file: &File) {
+        let base = file.view().working.version();
+        if self.saved_as(file).await.is_some_and(|saved| saved.ver > base)
+            && let Ok(attr) = self.services.client.attr(file.ino).await
+        {
+            file.lock().staged.mtime.get_or_insert(SetTime::To(attr.mtime));
+        }
     }
 
     async fn newest(&self, file: &File) -> Target {
