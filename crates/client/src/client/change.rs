@@ -41,7 +41,9 @@ pub(crate) async fn run<Q: Call>(
 ) -> Result<Q::Reply> {
     // The data of a commit has other authors than the current call.
     if !matches!(Q::VERB, Verb::Commit) {
-        place.under_lock(lock_holders::admit(client, lock_holders::targets(&touched))?);
+        let targets = lock_holders::targets(&touched);
+        lock_holders::wait_for_close(client, &targets).await;
+        place.under_lock(lock_holders::admit(client, targets)?);
     }
     client.session.gate().await?;
     client.metadata.begin_change(&touched);

@@ -115,8 +115,8 @@ impl Client {
         // A new inode has no location yet.
         let existing = change.inode.filter(|_| change.kind != ChangeKind::ExclusiveCreate);
         let concerned: Vec<Ino> = holds.iter().copied().chain(change.inode).collect();
-        let lock_guard =
-            lock_holders::admit(self, change.dir.into_iter().chain(existing).collect())?;
+        let targets = change.dir.into_iter().chain(existing).collect();
+        let Ok(lock_guard) = lock_holders::admit(self, targets) else { return Ok(false) };
         let (sent, stamp, now) = (Sent::default(), self.metadata.stamp(), self.clock.now());
         let applied = self.pending.queue.push_applied(change, || {
             let (request, local) = apply(self.session.server_time())?;

@@ -31,6 +31,10 @@ pub struct ReclaimState {
 pub trait ContentHooks: Send + Sync {
     /// Whether a local handle of the file is open. Directories are not counted.
     fn is_open(&self, ino: Ino) -> bool;
+    /// Whether the file is open through a handle other than `fh`.
+    fn has_other_handle(&self, _ino: Ino, _fh: u64) -> bool {
+        false
+    }
     /// The files that are open.
     fn open_files(&self) -> Vec<Ino> {
         Vec::new()

@@ -10,12 +10,16 @@ use crate::metadata::Key;
 use crate::pending::holders::stopped;
 use crate::pending::queue::Guard;
 use crate::pending::queue::fences::current_stamp;
+use crate::wait;
 use dfs_core::lock::Kind;
 use dfs_core::loss::{Descriptor, Hold, Process, Processes, Stamp};
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+/// The longest wait for the release of a lock, which the kernel reports after close(2) returns.
+pub(crate) const CLOSING: Duration = Duration::from_secs(1);
 /// The deepest directory whose ancestors are followed. Outdated locations can form a cycle.
 const DEPTH_MAX: usize = 1024;
 
@@ -100,7 +104,9 @@ fn inspector(client: &Client) -> Inspector<'_> {
 
 /// Fails with `Io` if a lost lock stops a change of these files or directories.
 pub(crate) fn check_stamp(client: &Client, stamp: Stamp, targets: &[Ino]) -> Result<()> {
-    let lost = lost_holds(client, stamp.position, targets);
+    let mut lost = lost_holds(client, stamp.position, targets);
+    // A call that has begun since the loss may follow a close that was reported late.
+    lost.retain(|hold| hold.is_open() || stamp.position < hold.lost_at);
     let own = lost.iter().find(|hold| hold.stops(stamp, &inspector(client)));
     match own.map(|hold| hold.ino).or_else(|| lost_with_earlier_mount(client, stamp, targets)) {
         Some(ino) => Err(stopped(client.metadata.named(ino))),
@@ -139,6 +145,20 @@ fn lost_with_earlier_mount(client: &Client, stamp: Stamp, targets: &[Ino]) -> Op
 /// Like [`check_stamp`], for the current call.
 pub(crate) fn check(client: &Client, targets: &[Ino]) -> Result<()> {
     current_stamp().map_or(Ok(()), |stamp| check_stamp(client, stamp, targets))
+}
+
+/// Waits briefly for the release of a lost lock that stops the current call. The caller may have
+/// closed that open file, and have only another one left.
+pub(crate) async fn wait_for_close(client: &Client, targets: &[Ino]) {
+    let shared = client.pending.holders.with(|all| {
+        let open = all.lost().filter(|hold| hold.is_open() && hold.opener.is_some());
+        Vec::from_iter(open.map(|hold| (hold.ino, hold.owner)))
+    });
+    let has_other = |(ino, fh)| client.hooks().is_some_and(|hooks| hooks.has_other_handle(ino, fh));
+    if shared.into_iter().any(has_other) {
+        let released = wait::until(&client.locks.released, || check(client, targets).ok());
+        let _ = Box::pin(tokio::time::timeout(CLOSING, released)).await;
+    }
 }
 
 /// Whether a lost lock rejects the unsaved data of a file, which has these stamps.
@@ -185,7 +205,11 @@ pub(crate) fn update(client: &Client, key: (Ino, u64)) -> bool {
         // The loss has overtaken the record of the grant.
         lost(client, |hold| (hold.ino, hold.owner) == key);
     }
-    client.pending.holders.update(key, holds, has_lost)
+    let has_ended = client.pending.holders.update(key, holds, has_lost);
+    if has_ended {
+        client.locks.released.notify_waiters();
+    }
+    has_ended
 }
 
 /// Stops the programs of the holds that are lost. Call it before anything is sent again.

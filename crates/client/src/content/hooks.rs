@@ -21,6 +21,10 @@ impl ContentHooks for Content {
         self.services.files.find(ino).is_some_and(|file| file.lock().open > 0)
     }
 
+    fn has_other_handle(&self, ino: Ino, fh: u64) -> bool {
+        self.services.files.handles.has_other(ino, fh)
+    }
+
     fn open_files(&self) -> Vec<Ino> {
         let files = self.services.files.all().into_iter();
         files.filter(|file| file.lock().open > 0).map(|file| file.ino).collect()

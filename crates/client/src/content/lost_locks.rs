@@ -10,7 +10,7 @@ use super::file::handle::{Handle, WritePosition};
 pub(crate) use super::lock_holders::place_of;
 use super::lock_holders::{check_writer, is_same_database};
 use super::services::Services;
-use crate::client::lock_holders;
+use crate::client::lock_holders::{self, CLOSING};
 use crate::handover::Loss;
 use crate::metadata::Target;
 use crate::pending::queue::Guard;
@@ -21,10 +21,6 @@ use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result, sqlite};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The longest wait for the release of a lock, which the kernel reports after close(2) has returned.
-const CLOSING: Duration = Duration::from_secs(1);
 
 /// A directory and a name in it.
 type Place = (Ino, Name);
@@ -56,11 +52,12 @@ pub(super) fn fail_handles(services: &Services, ino: Ino) {
 
 /// Fails with `Io` if a lost exclusive lock stops the caller, or covers one of `subjects`.
 pub(crate) fn check(services: &Services, subjects: &[Subject]) -> Result<()> {
-    check_caller(services, subjects)?;
+    lock_holders::check(&services.client, &targets(services, subjects))?;
     check_files(services, subjects)
 }
 
-fn check_caller(services: &Services, subjects: &[Subject]) -> Result<()> {
+/// The files and directories in which a lost lock must not stop the caller.
+fn targets(services: &Services, subjects: &[Subject]) -> Vec<Ino> {
     let is_locked = |place: &Place| {
         let mut lost = services.client.locks.lost_exclusive();
         services.client.pending.holders.with(|all| lost.extend(all.lost().map(|hold| hold.ino)));
@@ -71,7 +68,7 @@ fn check_caller(services: &Services, subjects: &[Subject]) -> Result<()> {
         Subject::Inode(ino) | Subject::Locked(ino, _) => Some(*ino),
         Subject::Name((dir, _)) | Subject::Opened((dir, _)) => Some(*dir),
     };
-    lock_holders::check(&services.client, &Vec::from_iter(subjects.iter().filter_map(target)))
+    subjects.iter().filter_map(target).collect()
 }
 
 /// Fails while any program relies on a lost exclusive lock that covers one of `subjects`.
@@ -102,7 +99,9 @@ fn check_files(services: &Services, subjects: &[Subject]) -> Result<()> {
 
 /// Like [`check`], at the start of a call that may follow the close of the locked file.
 pub(crate) async fn admit(services: &Services, subjects: &[Subject]) -> Result<()> {
-    check_caller(services, subjects)?;
+    let targets = targets(services, subjects);
+    lock_holders::wait_for_close(&services.client, &targets).await;
+    lock_holders::check(&services.client, &targets)?;
     admit_files(services, subjects).await
 }
 
@@ -122,7 +121,10 @@ pub(crate) fn check_write(services: &Services, handle: &Handle) -> Result<()> {
 /// Like [`admit`], for a change through a handle.
 pub(crate) async fn admit_write(services: &Services, handle: &Handle) -> Result<()> {
     handle.check()?;
-    check_writer(services, handle)?;
+    if check_writer(services, handle).is_err() {
+        lock_holders::wait_for_close(&services.client, &[handle.file.ino]).await;
+        check_writer(services, handle)?;
+    }
     admit_files(services, &[subject_of(handle)]).await
 }
 

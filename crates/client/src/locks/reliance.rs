@@ -6,11 +6,11 @@ use dfs_core::Ino;
 use std::collections::BTreeSet;
 
 impl HeldLocks {
-    /// Whether an owner holds an exclusive lock on a file, and whether it has lost one.
+    /// Whether an owner holds an exclusive lock on a file, and whether it relies on a lost one.
     pub(crate) fn exclusive_state(&self, key: (Ino, u64)) -> (bool, bool) {
         let all = self.all();
         let has = |list: &ByOwner| list.get(&key).into_iter().flatten().any(|it| it.exclusive);
-        (has(&all.held), has(&all.lost))
+        (has(&all.held), has(&all.lost) && !all.closing.contains(&key))
     }
 
     /// The files with locks of any kind.

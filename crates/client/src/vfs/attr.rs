@@ -62,6 +62,7 @@ impl Vfs {
             return self.getattr(ino, fh).await;
         }
         self.writable()?;
+        lock_holders::wait_for_close(&self.client, &[ino]).await;
         lock_holders::check(&self.client, &[ino])?;
         // A later commit of buffered writes would change the times and the set-ID bits again.
         self.content.tokens.flush_inode(ino).await?;

@@ -215,7 +215,7 @@ impl Vfs {
         }
         self.content.write_back_pages(ino, range_of(lock)).await;
         match self.client.locks.take_refusal(ino, lock) {
-            true => Err(FsError::new(Code::Io, "mapped stores are in the recovery area")),
+            true => Err(refused_stores()),
             false => Ok(()),
         }
     }
@@ -238,7 +238,15 @@ impl Vfs {
     pub async fn release_locks(&self, ino: Ino, owner: u64) -> Result<()> {
         // A write that waits for this release has locked a page that the release must drop.
         self.client.locks.begin_close(ino, owner);
-        self.unlock(&Credentials::root(), ino, &all_locks(owner)).await
+        lock_holders::changed(&self.content.services, ino, owner);
+        let stored = self.check_stores(ino, owner);
+        self.unlock(&Credentials::root(), ino, &all_locks(owner)).await.and(stored)
+    }
+
+    /// Fails if mapped stores under an owner's locks were refused. The kernel reports that only to
+    /// the first program that closes the file, which may be the former holder of a lost lock.
+    pub(super) fn check_stores(&self, ino: Ino, owner: u64) -> Result<()> {
+        if self.client.locks.has_refusal(ino, owner) { Err(refused_stores()) } else { Ok(()) }
     }
 
     /// Unlocks even if the commit fails, since a lock that cannot be released would block everyone.
@@ -275,6 +283,10 @@ impl Vfs {
         self.content.end_locked_writes(ino);
         saved
     }
+}
+
+fn refused_stores() -> FsError {
+    FsError::new(Code::Io, "mapped stores are in the recovery area")
 }
 
 fn all_locks(owner: u64) -> RecordLock {

@@ -1,7 +1,7 @@
 //! Creating, opening and closing files.
 
 use super::{Entry, OpenFlags, Opened, Vfs};
-use crate::client::Client;
+use crate::client::{Client, lock_holders};
 use crate::content::held;
 use crate::content::lost_locks::{self, Subject};
 use crate::metadata::Key;
@@ -27,6 +27,7 @@ impl Vfs {
     ) -> Result<(Entry, Opened)> {
         self.writable()?;
         let name = Name::new(name)?;
+        lock_holders::wait_for_close(&self.client, &[dir]).await;
         lost_locks::check(&self.content.services, &[Subject::Opened((dir, name.clone()))])?;
         let has_fetched = self.may_defer(dir, flags) && self.client.fetch_acls(dir).await?;
         if has_fetched && let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags)
@@ -121,6 +122,9 @@ impl Vfs {
     /// lease: `WouldBlock`, `Busy` after the configured wait, `Interrupted`.
     pub async fn open(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
         self.check_for_squashed(creds, ino, required_access(flags)).await?;
+        if flags.write {
+            lock_holders::wait_for_close(&self.client, &[ino]).await;
+        }
         let opened = match flags.strict || self.is_strict(ino).await? {
             true => self.open_strict(creds, ino, flags).await?,
             false => self.content.open(creds, ino, flags).await?,

@@ -12,7 +12,7 @@ use dfs_core::loss::{Access, Cause, Stamp, Verdict};
 use dfs_core::open_mode::{Mode, OpenKind};
 use dfs_core::range::Range;
 use dfs_core::read_ahead::Sequence;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -310,6 +310,11 @@ impl HandleTable {
         let open = self.open.lock();
         let writers = open.iter().filter(|(_, it)| it.flags.write || it.base.get().is_some());
         writers.map(|(fh, handle)| (*fh, Arc::clone(handle))).collect()
+    }
+
+    /// Whether a file has a handle other than `fh`.
+    pub(crate) fn has_other(&self, ino: Ino, fh: u64) -> bool {
+        self.open.lock().iter().any(|(number, handle)| handle.file.ino == ino && *number != fh)
     }
 
     /// Whether there are handles.
