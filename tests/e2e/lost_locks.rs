@@ -1,5 +1,8 @@
 //! Programs whose record locks another client takes while their mount is cut off.
 
+mod databases;
+pub(crate) mod holders;
+
 use crate::history::sh;
 use dfs_client::recovered::RecoveryArea;
 use dfs_tests::mapping::{Mapping, Sharing};
@@ -142,13 +145,14 @@ fn delayed_changes_succeed_if_nobody_has_taken_their_locks() {
         let builder = w.mount_builder(&server, "a").option("mode=strict");
         let (a, b) = (builder.source(relay.address().to_string()).start(), w.mount(&server, "b"));
         sh(w, &server, "printf old | tee a/kept a/lost");
-        let (kept, _lost) = (locked(&a.at("kept")), locked(&a.at("lost")));
+        let (kept, lost) = (locked(&a.at("kept")), locked(&a.at("lost")));
         relay.cut();
         let call = thread::spawn(move || kept.set_len(1));
         locked(&b.at("lost"));
         relay.silence();
         call.join().unwrap().unwrap();
         assert_eq!(fs::read(b.at("kept")).unwrap(), b"o");
+        drop(lost);
         fs::remove_file(a.at("kept")).unwrap();
     });
 }

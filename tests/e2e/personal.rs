@@ -1,5 +1,6 @@
 //! Mounts that act as one user of the server (`docs/internals/design/personal-mounts.md`).
 
+use crate::lost_locks::holders::Program;
 use crate::sharing::without_round_trip;
 use dfs_tests::mount::{Mount, MountBuilder};
 use dfs_tests::realtime::keep_in_memory;
@@ -283,5 +284,25 @@ fn personal_mount_changes_files_without_a_round_trip() {
             fs::write(path.with_extension(number.to_string()), "x").unwrap();
         });
         assert_eq!(site.admin("stat -c %u:%g project/* | sort -u"), "42001:43000\n");
+    });
+}
+
+#[test]
+fn lost_lock_stops_only_its_holder_on_a_personal_mount_without_root() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let laptop = site.invited("laptop").by_user().start();
+        let (user, project) = ("--reuid=65534 --regid=65534 --clear-groups", laptop.at("project"));
+        let script = format!("cd {project:?}; exec flock LOCK sh");
+        let mut holder = Program::start(w, &mut command(user, w.dir(), &script));
+        assert!(holder.succeeds("echo first > state"));
+        laptop.daemon().stop();
+        site.admin("cd project; flock LOCK sh -c 'echo next > state'");
+        laptop.daemon().resume();
+        assert!(!holder.succeeds("echo late | tee state"));
+        let edit = format!("cd {project:?}; echo notes > new; mv new notes");
+        assert!(attempt(user, w.dir(), &edit).status.success());
+        holder.end();
+        assert_eq!(site.admin("cat project/state project/notes"), "next\nnotes\n");
     });
 }

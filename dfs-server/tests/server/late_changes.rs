@@ -168,7 +168,10 @@ async fn rescue(client: &mut Client, name: &str, fence: u64) -> Result<Grant, Co
 
 #[test]
 fn regression_only_changes_of_other_clients_refuse_the_journal_of_a_database() {
-    for (author, delay, refusal) in [(1, 1, None), (2, 0, Some(Code::Fenced))] {
+    let fenced = Some(Code::Fenced);
+    // No database has 8 bytes.
+    for (author, delay, size, refusal) in [(1, 1, 512, None), (2, 0, 512, fenced), (2, 0, 8, None)]
+    {
         run_within(LIMIT, async {
             let (dir, clock) = (tempfile::tempdir().unwrap(), StoppedClock::new());
             let server = Running::start_at(dir.path(), clock.clone(), |it| it).await;
@@ -178,7 +181,7 @@ fn regression_only_changes_of_other_clients_refuse_the_journal_of_a_database() {
             assert_eq!(a.ask_code(CloseReq::default()).await, None);
             clock.advance(Duration::from_secs(delay));
             let mut writer = Client::connect_as(&server, ([author; 16], [8; 16])).await;
-            let set = Some(SetAttr { size: Some(1), ..Default::default() });
+            let set = Some(SetAttr { size: Some(size), ..Default::default() });
             assert_eq!(writer.ask_code(SetAttrReq { ino, set, ..Default::default() }).await, None);
             assert_eq!(writer.ask_code(CloseReq::default()).await, None);
             let mut a = Client::connect_as(&server, ([1; 16], [9; 16])).await;

@@ -46,14 +46,16 @@ fn what_is_lost_in_a_lapse_fails_through_all_later_restarts() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().short_session().start();
         let (a, keeper, b) = mounts(w, &server, "");
-        let [locked, conflict, kept] = ["locked", "conflict", "kept"].map(|name| open(&a.at(name)));
+        // A lost lock stops its holder in its whole directory.
+        fs::create_dir(a.at("dir")).unwrap();
+        let [locked, conflict, kept] = ["dir/locked", "conflict", "kept"].map(|it| open(&a.at(it)));
         locked.lock().unwrap();
         [&conflict, &kept].iter().for_each(|file| file.write_all_at(b"ours", 0).unwrap());
         let daemon = keeper.daemon();
         a.daemon().stop();
         daemon.signal(Signal::SIGKILL);
         // A child process would wait for the files of the other mount.
-        open(&b.at("locked")).lock().unwrap();
+        open(&b.at("dir/locked")).lock().unwrap();
         fs::write(b.at("conflict"), "theirs").unwrap();
         a.daemon().resume();
         for _ in 0..2 {

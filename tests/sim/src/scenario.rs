@@ -84,6 +84,8 @@ pub enum Interruption {
     Partitions,
     /// As `Partitions`, and another client changes the same names meanwhile.
     Conflicts,
+    /// The program holds a lock, which another client takes after a partition or a kill.
+    LostLocks,
 }
 
 /// How the users of synced directories work.

@@ -85,7 +85,8 @@ impl Machines<'_> {
         self.wait(time, || false).map(drop)
     }
 
-    fn begin<T: 'static>(
+    /// Starts a job on a machine.
+    pub fn begin<T: 'static>(
         &self,
         machine: &str,
         job: impl AsyncFnOnce(Arc<Kernel>) -> T + 'static,

@@ -7,6 +7,7 @@
 //! * With conflicts, the bytes of every successful close are on the server or in the recovery area,
 //!   unless a program replaced or removed them. A refused write cancels the removals that follow it.
 
+mod holders;
 mod machines;
 mod model;
 
@@ -49,6 +50,9 @@ struct Round<'a, 'sim> {
 
 /// Runs the simulation.
 pub fn run(world: &Rc<World>, interruption: Interruption, mut random: StdRng) -> Result<()> {
+    if interruption == Interruption::LostLocks {
+        return holders::run(world, random);
+    }
     let mut machines = Machines::start(world, &mut random);
     let (first, program) =
         (model::prologue().len(), model::program(&mut random, world.scenario.calls));

@@ -10,6 +10,7 @@ use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Permission bits of every new file.
 pub const MODE: u32 = 0o644;
@@ -22,6 +23,8 @@ pub struct Open {
     /// The descriptor is closed, and only a mapping remains.
     pub closed: bool,
     in_use: Locks,
+    /// The failed write-backs of the inode before the open.
+    earlier_failures: u64,
     /// The lock that was taken through this file.
     pub(super) lock: Option<RecordLock>,
 }
@@ -93,7 +96,9 @@ impl Kernel {
         if flags.truncate || !opened.keep_cache {
             cache.forget_pages(ino, Range::ALL);
         }
-        Open { ino, opened, closed: false, in_use: self.locks(ino), lock: None }
+        let in_use = self.locks(ino);
+        let earlier_failures = in_use.failures.load(Relaxed);
+        Open { ino, opened, closed: false, in_use, earlier_failures, lock: None }
     }
 
     /// Reads a file from its beginning to its end.
@@ -243,6 +248,11 @@ impl Kernel {
         self.vfs.client().metrics.rpcs().get("lock").copied().unwrap_or(0)
     }
 
+    /// Makes the current call's program the holder of the granted lock.
+    pub fn record_holder(&self, open: &Open) {
+        self.vfs.locked_through(open.opened.fh, &open.lock.expect("it was locked"));
+    }
+
     /// Releases the lock.
     pub async fn unlock(&self, open: &Open) -> Outcome<()> {
         let lock = open.lock.expect("it was locked");
@@ -264,9 +274,11 @@ impl Kernel {
         }
     }
 
-    /// munmap(2) of a mapping.
+    /// msync(2) and munmap(2) of a mapping.
     pub async fn unmap(&self, open: &Open) -> Outcome<()> {
-        code(self.write_back(open.ino).await)
+        code(self.write_back(open.ino).await)?;
+        let is_saved = open.in_use.failures.load(Relaxed) == open.earlier_failures;
+        if is_saved { Ok(()) } else { Err(Code::Io) }
     }
 
     /// Writes the dirty page back to the file system.
@@ -278,6 +290,7 @@ impl Kernel {
         let written = self.vfs.write_pages(fh, 0, &bytes, None::<fn() -> Credentials>);
         let written = serve(written).await;
         self.cache().forget_attr(ino);
+        locks.failures.fetch_add(written.is_err().into(), Relaxed);
         written.map(drop)
     }
 }
