@@ -98,20 +98,24 @@ impl ShortReads {
         len: u32,
     ) -> Result<Vec<u8>> {
         let (range, mut deadline) = (Range::of_len(off, len.into()), None);
-        loop {
-            let data = self.vfs.read_pages(fh, off, len).await?;
-            if deadline.is_some_and(|deadline| Instant::now() > deadline) {
-                return Ok(data);
-            }
+        let shows_padding = |data: &[u8]| {
             let end = off + data.len() as u64;
-            let shows_padding = || end < range.end && end < self.numbers.sizes().max(ino);
-            match self.next_step(ino, range, shows_padding) {
-                Step::Reply => return Ok(data),
+            end < range.end && end < self.numbers.sizes().max(ino)
+        };
+        let mut data = self.vfs.read_pages(fh, off, len).await?;
+        while deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            match self.next_step(ino, range, || shows_padding(&data)) {
+                Step::Reply => break,
                 Step::Wait(held) => wait_for_end(held).await?,
                 Step::Pause(pause) => Box::pin(self.shrink(pause, fh)).await?,
             }
             deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
+            if shows_padding(&data) {
+                // The file may have grown again.
+                data = Box::pin(self.vfs.read_pages(fh, off, len)).await?;
+            }
         }
+        Ok(data)
     }
 
     /// Joins the pause of a file with a request that has locked `pages`, or starts one if needed.
