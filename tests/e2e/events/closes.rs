@@ -49,12 +49,15 @@ fn begin_file(watch: &Watch, writer: &Mount, name: &str) -> File {
     file
 }
 
-fn compare_with_the_local_disk(options: &'static str) {
+fn compare_with_the_local_disk(options: &'static str, is_watched_by_user: bool) {
     world::run(LIMIT, move |w| {
         let (server, local) = (w.server(), w.subdirectory("local"));
         let b = w.mount_builder(&server, "b").option(options).start();
-        let (_a, watch) = watch_inbox(w, &server, &b);
+        shell::script(STEP, b.path(), "mkdir -m 777 w other; sync .");
         shell::script(STEP, &local, "mkdir w other");
+        let builder = w.mount_builder(&server, "a").option("events");
+        let a = if is_watched_by_user { builder.by_user() } else { builder }.start();
+        let watch = Watch::new(&[&a.at("w")]);
         let local_watch = Watch::new(&[&local.join("w")]);
         for script in SCRIPTS {
             let mut events = Vec::new();
@@ -67,12 +70,12 @@ fn compare_with_the_local_disk(options: &'static str) {
 
 #[test]
 fn events_are_those_of_the_local_disk() {
-    compare_with_the_local_disk("mode=close");
+    compare_with_the_local_disk("mode=close", false);
 }
 
 #[test]
-fn events_of_a_strict_writer_are_those_of_the_local_disk() {
-    compare_with_the_local_disk("mode=strict");
+fn events_of_a_strict_writer_on_a_user_mount_are_those_of_the_local_disk() {
+    compare_with_the_local_disk("mode=strict", true);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! `IN_CLOSE_WRITE` only at the last close (`docs/internals/design/events.md`).
 //!
 //! A change of a file that is open for writing is marked. A marked file is reported as closed on
-//! the control stream once it has no writer and all its changes are answered. No call waits for that.
+//! the control stream once it has no writer and all its changes are answered. No call waits for it.
 
 use dfs_core::Ino;
 use dfs_proto::v1;
