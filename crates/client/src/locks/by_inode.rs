@@ -1,4 +1,4 @@
-//! The held locks of one inode, for decisions under a lock right and for its return.
+//! The held locks of one inode.
 
 use super::{HeldLocks, HeldRange};
 use crate::types::RecordLock;
@@ -15,6 +15,11 @@ impl HeldLocks {
     /// The held locks of an inode, for the server.
     pub(crate) fn claims_of(&self, ino: Ino) -> Vec<v1::ReclaimLock> {
         self.map_held(ino, |owner, held| held.claim(ino, owner))
+    }
+
+    /// Whether mapped stores under an owner's locks were refused, and no unlock has reported that.
+    pub(crate) fn has_refusal(&self, ino: Ino, owner: u64) -> bool {
+        self.all().held.get(&(ino, owner)).is_some_and(|held| held.iter().any(|it| it.has_refusal))
     }
 
     fn map_held<T>(&self, ino: Ino, convert: impl Fn(u64, &HeldRange) -> T) -> Vec<T> {

@@ -18,7 +18,10 @@ impl Vfs {
     /// the recovery area; `Interrupted`: the commit continues.
     pub async fn flush(&self, fh: u64) -> Result<()> {
         self.flush_strict(fh).await?;
-        self.content.flush(fh).await
+        self.content.flush(fh).await?;
+        // The handle is the owner of its open file's locks, which end too late for a report.
+        let handle = self.content.services.files.handles.get(fh);
+        handle.map_or(Ok(()), |handle| self.check_stores(handle.file.ino, fh))
     }
 
     /// fsync(2) and fdatasync(2): returns when the servers hold everything. Errors as

@@ -27,6 +27,7 @@ use dfs_client::vfs::{Entry, Vfs};
 use dfs_core::Ino;
 use dfs_fuse::notifier::RecentInodes;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, RwLock};
@@ -47,6 +48,8 @@ struct Locks {
     inode: Arc<RwLock<()>>,
     pages: Arc<RwLock<()>>,
     written: Arc<AsyncMutex<()>>,
+    /// The number of failed write-backs, which msync(2) reports to every open file.
+    failures: Arc<AtomicU64>,
 }
 
 impl Kernel {
