@@ -9,7 +9,7 @@ mod preloaded;
 mod process_exit;
 mod racing;
 mod space;
-mod truncated;
+pub(crate) mod truncated;
 
 use dfs_tests::{sizes, sys, tree, world};
 use nix::unistd;

@@ -272,6 +272,16 @@ fn personal_mount_follows_the_groups_and_keeps_what_it_has_acknowledged() {
 }
 
 #[test]
+fn personal_mount_shows_no_zeros_after_a_remote_truncation() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        site.admin("mkdir -m 755 files");
+        let laptop = site.laptop().start();
+        crate::data::truncated::assert_no_zeros(&site.host, &laptop, laptop.daemon());
+    });
+}
+
+#[test]
 fn personal_mount_changes_files_without_a_round_trip() {
     world::run(LIMIT, |w| {
         keep_in_memory(w);

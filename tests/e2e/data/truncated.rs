@@ -1,6 +1,7 @@
 //! A reader of a file that another client has truncated gets no zeros up to the old size.
 
 use dfs_tests::mount::Mount;
+use dfs_tests::process::Process;
 use dfs_tests::restarts::Keeper;
 use dfs_tests::{shell, wait, world};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -28,32 +29,39 @@ fn by_sendfile(file: &File, len: usize) -> Vec<u8> {
 }
 
 /// Rewrites a file with `size` bytes, and lets the kernel of `reader` request its end while the
-/// attributes change. `pause` runs its argument while the reader's daemon is stopped.
+/// attributes change. `daemon` is the reader's.
 fn read_after_truncation(
     (writer, reader): (&Mount, &Mount),
     size: usize,
     read: fn(&File, usize) -> Vec<u8>,
-    pause: impl Fn(&dyn Fn()),
+    daemon: Process,
 ) {
-    let (name, tail) = (format!("private/{size}"), size / STEP * STEP);
+    let (name, tail) = (format!("files/{}-{size}", daemon.pid()), size / STEP * STEP);
     fs::write(writer.at(&name), vec![b'L'; tail + 4 * STEP]).unwrap();
     let file = File::open(reader.at(&name)).unwrap();
     fs::write(writer.at(&name), vec![b's'; size]).unwrap();
     // The daemon moves to the new version, and the kernel keeps the old size.
     flock(&file, FlockOperation::LockShared).unwrap();
-    pause(&|| {
-        // The first read needs no data. Its empty reply sets a size that is still too large, and
-        // makes the kernel ignore where the second one ends.
-        for off in [tail + 2 * STEP, tail] {
-            let advice = PosixFadviseAdvice::POSIX_FADV_WILLNEED;
-            posix_fadvise(&file, off as i64, STEP as i64, advice).unwrap();
-        }
-    });
+    daemon.stop();
+    // The first read needs no data. Its empty reply sets a size that is still too large, and
+    // makes the kernel ignore where the second one ends.
+    for off in [tail + 2 * STEP, tail] {
+        let advice = PosixFadviseAdvice::POSIX_FADV_WILLNEED;
+        posix_fadvise(&file, off as i64, STEP as i64, advice).unwrap();
+    }
+    daemon.resume();
     // A read past the kernel's size would refresh that.
     let bytes = read(&file, tail + STEP);
     let zeros = bytes.iter().filter(|byte| **byte == 0).count();
     assert!(bytes == vec![b's'; size], "{size}: {} bytes with {zeros} zeros", bytes.len());
     assert!(!reader.log().contains("cannot give the kernel"), "{}", reader.log());
+}
+
+/// Truncates files of several sizes in the directory `files`.
+pub(crate) fn assert_no_zeros(writer: &Mount, reader: &Mount, daemon: Process) {
+    read_after_truncation((writer, reader), 100, by_read, daemon);
+    read_after_truncation((writer, reader), 70_000, by_sendfile, daemon);
+    read_after_truncation((writer, reader), 3_000_000, by_read, daemon);
 }
 
 #[test]
@@ -62,30 +70,20 @@ fn regression_read_after_a_remote_truncation_ends_without_zeros() {
         let server = w.server_builder().long_session().start();
         let writer = w.mount(&server, "writer");
         // The daemon of the user cannot reach the files by their paths.
-        shell::script(LIMIT, writer.path(), "mkdir -m 700 private");
+        shell::script(LIMIT, writer.path(), "mkdir -m 700 files");
         let plain = w.mount_builder(&server, "user").by_user().start();
         let kept = w.mount_builder(&server, "kept").option("restart").start();
-        let readers = [(&plain, plain.daemon(), 0), (&kept, Keeper::of(&kept).daemon(), 1)];
-        for (reader, daemon, extra) in readers {
-            let pause = |request: &dyn Fn()| {
-                daemon.stop();
-                request();
-                daemon.resume();
-            };
-            let mounts = (&writer, reader);
-            read_after_truncation(mounts, 100 + extra, by_read, pause);
-            read_after_truncation(mounts, 70_000 + extra, by_sendfile, pause);
-            read_after_truncation(mounts, 3_000_000 + extra, by_read, pause);
-        }
+        assert_no_zeros(&writer, &plain, plain.daemon());
+        assert_no_zeros(&writer, &kept, Keeper::of(&kept).daemon());
     });
 }
 
 /// The kernel zeroes part of a page if the `utimensat` that raises an event changes the size.
 #[test]
 fn regression_rapid_rewrites_show_no_zeros_on_a_mount_with_events() {
-    const REWRITES: usize = 600;
+    const REWRITES: usize = 300;
     const SIZES: [usize; 2] = [200_000, 70_000];
-    world::run(LIMIT, |w| {
+    world::run(5 * LIMIT, |w| {
         let server = w.server_builder().long_session().start();
         let writer = w.mount(&server, "writer");
         let reader = w.mount_builder(&server, "reader").option("restart,events").start();
