@@ -35,7 +35,7 @@ pub(crate) struct Rights {
 
 impl Rights {
     /// The rights that `table` lists.
-    pub(super) fn new(table: &Table) -> Rights {
+    pub(crate) fn new(table: &Table) -> Rights {
         let mut cache = RightCache::default();
         for (Key(_, ino, _), id) in table.all::<u64>(Kind::LockRight) {
             cache.inherit(Ino(ino), id);

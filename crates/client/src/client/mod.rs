@@ -60,7 +60,7 @@ pub struct Client {
     pub metadata: Metadata,
     /// Record locks held here.
     pub locks: HeldLocks,
-    lock_rights: lock_rights::Rights,
+    pub(crate) lock_rights: lock_rights::Rights,
     /// The kernel's caches.
     pub kernel: Arc<dyn KernelCache>,
     /// Changes acknowledged locally that the server has not confirmed yet.

@@ -177,6 +177,7 @@ impl Rig {
             rpc: Rpc::new(&config, Arc::clone(&session), Arc::clone(&metrics)).unwrap(),
             metadata: Metadata::new(Arc::clone(&clock)),
             locks: HeldLocks::default(),
+            lock_rights: crate::client::lock_rights::Rights::new(&Default::default()),
             kernel,
             runtime: tokio::runtime::Handle::current(),
             pending: crate::pending::Pending::new(Default::default()),
