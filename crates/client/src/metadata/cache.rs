@@ -350,8 +350,9 @@ impl Cache {
         let Some(known) = self.dirs.get_mut(&dir) else { return };
         // The names stay complete if only their order is too costly to maintain.
         let follows = |old: &u64| allowed && old + 1 == dir_ver && *edit != Edit::Unknown;
+        // A gap in the versions that no invalidation has announced may hide any name.
+        known.has_all_names &= known.complete_at.as_ref().map_or(*edit != Edit::Unknown, follows);
         known.complete_at = known.complete_at.filter(follows).map(|_| dir_ver);
-        known.has_all_names &= *edit != Edit::Unknown;
         let bound = if matches!(edit, Edit::Added(..)) { usize::MAX } else { SEARCHED_MAX };
         let old = known.listing.take().filter(|l| allowed && l.items.len() <= bound);
         known.listing = old.and_then(|listing| listing.after(edit, dir_ver));

@@ -41,8 +41,8 @@ pub(super) struct Dir {
     pub(super) names: Names,
     /// The directory's version, if `names` has the target of every name that exists.
     pub(super) complete_at: Option<u64>,
-    /// A name that is not in `names` does not exist. Unlike `complete_at`, this outlasts the changes
-    /// of other clients, which leave their names in `names` without a target.
+    /// A name that is not in `names` does not exist. Unlike `complete_at`, this outlasts the
+    /// changes of other clients, which leave their names in `names` without a target.
     pub(super) has_all_names: bool,
     /// Lookups at the server since it was last listed for them.
     pub(super) misses: u64,
