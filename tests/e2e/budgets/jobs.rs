@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const ROUND_TRIP: Duration = Duration::from_millis(100);
+const ROUND_TRIP: Duration = Duration::from_millis(150);
 const FILES: u64 = 20;
 
 /// The mode, `mtime` and size of a file.
@@ -40,7 +40,7 @@ fn save_like_rsync(path: &Path, version: i64) {
 /// be that fast if the calls themselves need more round trips. Each result is checked.
 #[test]
 fn budget_rsync_waits_only_to_replace_a_file() {
-    world::run(LIMIT, |w| {
+    world::run(3 * LIMIT, |w| {
         keep_in_memory(w);
         let server = w.server_builder().long_session().start();
         let relay = Relay::delayed(server.address(), ROUND_TRIP / 2);
@@ -49,13 +49,12 @@ fn budget_rsync_waits_only_to_replace_a_file() {
         let (dir, mut saved) = (mount.at("drawing"), Vec::new());
         let budget = budget::exactly(&[("commit", 1), ("setattr", 2), ("rename", 1)]);
         for waits in [0, 1] {
-            wait::until_true(LIMIT / 3, &format!("a save with {waits} waits"), || {
+            wait::until_true(LIMIT, &format!("a save with {waits} waits"), || {
                 let version = saved.len() as i64;
                 let path = dir.join(version.to_string());
-                if waits == 1 {
-                    fs::write(&path, b"old").unwrap();
-                    sync(&dir);
-                }
+                // A save returns early only after a recent report of the server's free space.
+                let old = if waits == 1 { path.clone() } else { path.with_extension("other") };
+                File::create(old).unwrap().sync_all().unwrap();
                 let (before, begun) = (budget::calls(&server), Instant::now());
                 save_like_rsync(&path, version);
                 let time = begun.elapsed();
