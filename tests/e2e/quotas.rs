@@ -118,7 +118,7 @@ fn regression_refused_file_fails_no_reader_and_replaces_nothing_from_the_recover
         newest() { echo "cache-a/recovered/$(getfattr --only-values -n user.dfs.conflict a/q/new)"; }
         entry=$(newest).txt
         cp "$entry" intact; echo corrupt > "$entry"
-        refused 'Input/output error' mv a/q/new a/q/config
+        refused 'quota exceeded' mv a/q/new a/q/config
         cp intact "$entry"
         printf %2000000s x 1<> a/q/new; echo theirs >> b/q/new
         has_second() { test "$(newest).txt" != "$entry"; }; eventually has_second
