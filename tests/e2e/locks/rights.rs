@@ -15,7 +15,10 @@ use dfs_tests::world::World;
 use dfs_tests::{admin, wait, world};
 use nix::libc::{EAGAIN, EIO, F_RDLCK, F_UNLCK, F_WRLCK};
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// Opens a file, and locks and unlocks its byte 0 until that needs no call.
 fn with_right(server: &Server, mount: &Mount, name: &str) -> File {
@@ -61,6 +64,28 @@ fn locks_under_a_right_are_seen_by_others() {
             let waiter = wait::start("a lock", move || sys::wait_record_lock(&other));
             lock(&holder, F_UNLCK, 0, 0).unwrap();
             waiter.within(STEP).unwrap();
+        }
+    });
+}
+
+#[test]
+fn regression_work_under_a_right_does_not_succeed_without_the_server() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let mount = w.mount(&server, "a");
+        let changes: [fn(PathBuf) -> io::Result<()>; 2] = [|it| fs::write(it, "x"), fs::create_dir];
+        for (n, change) in changes.into_iter().enumerate() {
+            (0..10).for_each(|i| change(mount.at(format!("{n}-{i}"))).unwrap());
+            let (file, path) = (with_right(&server, &mount, "lock"), mount.at(n.to_string()));
+            assert!(!path.exists());
+            server.process().stop();
+            let work = wait::start("the work", move || {
+                lock(&file, F_WRLCK, 0, 1).and_then(|()| change(path)).map(|()| file)
+            });
+            let early = work.ends_within(Duration::from_millis(500));
+            server.process().resume();
+            assert!(early.is_none(), "change {n} has returned early");
+            work.within(STEP).unwrap();
         }
     });
 }

@@ -101,6 +101,9 @@ impl Client {
         if !holds.iter().all(|ino| self.metadata.is_exclusive(*ino)) || !self.acknowledges_early() {
             return Ok(false);
         }
+        if !lock_holders::may_return_early(self, &holds) {
+            return Ok(false);
+        }
         interrupt::wait(self.enqueue_locks(creds.uid, change.inode)).await?;
         // Read before the lease is checked, so that no lapse can lie between the two.
         let last_lapse = self.session.last_lapse();

@@ -178,6 +178,14 @@ pub(crate) fn is_under_lock(client: &Client, position: u64, targets: &[Ino]) -> 
     dirs.into_iter().any(|dir| covers(client, dir, targets))
 }
 
+/// Whether a change of `targets` may return early. After a lock that the mount has granted itself,
+/// the first change waits. A program could otherwise do all its work during an outage, and exit
+/// without an error.
+pub(crate) fn may_return_early(client: &Client, targets: &[Ino]) -> bool {
+    client.rpc.has_replied()
+        || !current_stamp().is_some_and(|stamp| is_under_lock(client, stamp.position, targets))
+}
+
 /// Checks the current call. Returns a guard for its change, unless no lock concerns that.
 pub(crate) fn admit(client: &Arc<Client>, targets: Vec<Ino>) -> Result<Option<Guard>> {
     let Some(stamp) = current_stamp() else { return Ok(None) };

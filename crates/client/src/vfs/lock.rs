@@ -127,7 +127,7 @@ impl Vfs {
         // The reply, and fetching the newest version, can take longer than the session lease.
         match losses() == before {
             true => Ok(()),
-            false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
+            false => Err(locks_lost(ino)),
         }
     }
 
@@ -256,13 +256,27 @@ impl Vfs {
             return Ok(());
         }
         lost_locks::refuse_stores(&self.content.services, ino, lock).await;
+        let (pending, losses) =
+            (&self.client.pending, || self.content.services.files.lock_losses(ino));
+        let has_work = !pending.creates.is_empty() || !pending.queue.holding(|_| true).is_passed();
+        let before = (has_work && self.client.locks.exclusive(ino, lock)).then(losses);
         let saved = self.release_fence(ino).await;
+        let released = self.end_lock(creds, ino, lock).await.and(saved);
+        // A loss during the wait has cancelled the changes that had returned early.
+        match before.is_some_and(|before| before != losses()) {
+            true => Err(locks_lost(ino)),
+            false => released,
+        }
+    }
+
+    /// Ends a lock after the pending changes, under a right or at the server.
+    async fn end_lock(&self, creds: &Credentials, ino: Ino, lock: &RecordLock) -> Result<()> {
         if lock_rights::is_usable(&self.client, ino)
             && self.complete_pending_changes().await.is_ok()
             && lock_rights::unlock(&self.client, ino, lock)
         {
             self.record_locks(ino, lock.owner);
-            return saved;
+            return Ok(());
         }
         let running = Request::begin(&self.client, ino);
         self.client.locks.remove(ino, lock);
@@ -275,7 +289,7 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        unlocks::send(&self.client, creds, &running, request).await.and(saved)
+        unlocks::send(&self.client, creds, &running, request).await
     }
 
     async fn release_fence(&self, ino: Ino) -> Result<()> {
@@ -283,6 +297,10 @@ impl Vfs {
         self.content.end_locked_writes(ino);
         saved
     }
+}
+
+fn locks_lost(ino: Ino) -> FsError {
+    FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))
 }
 
 fn refused_stores() -> FsError {

@@ -28,7 +28,8 @@ impl Opener {
         mode: NewMode,
         flags: OpenFlags,
     ) -> Option<Result<(Attr, Opened)>> {
-        if !self.services.client.metadata.is_delegated(dir) {
+        let client = &self.services.client;
+        if !client.metadata.is_delegated(dir) || !lock_holders::may_return_early(client, &[dir]) {
             return None;
         }
         self.services.client.pending.queue.admit(creds.uid, ChangeKind::Update, None).ok()?;
