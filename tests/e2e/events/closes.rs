@@ -79,6 +79,20 @@ fn events_of_a_strict_writer_on_a_user_mount_are_those_of_the_local_disk() {
 }
 
 #[test]
+fn regression_file_that_is_renamed_before_its_close_arrives_with_its_data() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        fs::create_dir(b.at("w")).unwrap();
+        for (n, from) in ["new", "w/new", "new", "w/new"].into_iter().enumerate() {
+            let (mut file, data) = (File::create(b.at(from)).unwrap(), vec![7; 10 << (5 * n)]);
+            file.write_all(&data).unwrap();
+            fs::rename(b.at(from), b.at(format!("w/{n}"))).unwrap();
+            assert!(fs::read(a.at(format!("w/{n}"))).unwrap() == data, "file {n}");
+        }
+    });
+}
+
+#[test]
 fn regression_periodic_commit_and_fsync_are_not_a_close() {
     world::run(LIMIT, |w| {
         let server = w.server();

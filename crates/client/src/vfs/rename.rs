@@ -56,6 +56,7 @@ impl Vfs {
             ..Default::default()
         };
         let moved = self.cached_inode(dir, &name);
+        self.save_open_file(moved).await?;
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
         if let Some(ino) = moved.filter(|_| plain && place.check().is_ok()) {
             let naming = LinkOrRename { dir, ino, old: Some(name.clone()), new: name2.clone() };
@@ -92,6 +93,18 @@ impl Vfs {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
         }
         self.send_rename(creds, touched, request, place, args).await
+    }
+
+    /// Commits a file that is renamed before its close, because others take the new name as a sign
+    /// that it is complete. A refusal is left to that close. Errors: `Interrupted`.
+    async fn save_open_file(&self, moved: Option<Ino>) -> Result<()> {
+        let is_unsaved =
+            |ino: &Ino| self.content.has_writers(*ino) && !self.content.is_work_sent(*ino);
+        let Some(ino) = moved.filter(is_unsaved) else { return Ok(()) };
+        match Box::pin(self.content.save_replacement(ino)).await {
+            Err(error) if error.code == Code::Interrupted => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Keeps a file from replacing another before the server has its data. `moved` is its inode, if
