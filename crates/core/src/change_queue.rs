@@ -396,7 +396,7 @@ mod tests {
         assert_eq!((fences.spans.len(), fences.lost_inodes().len()), (SPANS_MAX, LOST_INODES_MAX));
         assert!(fences.lost_inode_count() == count && fences.lost_inodes.contains(&Ino(count - 1)));
         assert!(starts.clone().all(|at| fences.cancels(7, Update, at)));
-        assert!(!fences.cancels(7, Update, starts.last().unwrap() - 1));
+        assert!(!fences.cancels(7, Update, starts.clone().next_back().unwrap() - 1));
     }
 
     #[test]

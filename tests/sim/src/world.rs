@@ -128,7 +128,7 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
         let (mut program, world, key) = (program(number), world.clone(), (name.clone(), number));
         tokio::task::spawn_local(async move {
             while world.may_call(&key) {
-                program.call().await;
+                Box::pin(program.call()).await;
                 world.wait_for_trigger().await;
             }
         })
