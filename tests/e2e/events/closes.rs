@@ -89,6 +89,11 @@ fn regression_file_that_is_renamed_before_its_close_arrives_with_its_data() {
             fs::rename(b.at(from), b.at(format!("w/{n}"))).unwrap();
             assert!(fs::read(a.at(format!("w/{n}"))).unwrap() == data, "file {n}");
         }
+        fs::create_dir_all(b.at("job/sub")).unwrap();
+        let mut file = File::create(b.at("job/sub/f")).unwrap();
+        file.write_all(b"text").unwrap();
+        fs::rename(b.at("job"), b.at("w/job")).unwrap();
+        assert_eq!(fs::read(a.at("w/job/sub/f")).unwrap(), b"text");
     });
 }
 

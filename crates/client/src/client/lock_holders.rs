@@ -60,8 +60,8 @@ impl Processes for Inspector<'_> {
     }
 }
 
-/// Whether one of `targets` is in the directory of a lock or below. An unknown location counts.
-fn covers(client: &Client, dir: Option<Ino>, targets: &[Ino]) -> bool {
+/// Whether one of `targets` is `dir` or lies below it. An unknown location counts.
+pub(crate) fn covers(client: &Client, dir: Option<Ino>, targets: &[Ino]) -> bool {
     let (Some(dir), metadata) = (dir, &client.metadata) else { return !targets.is_empty() };
     // The next holder may have replaced the directory.
     let (root, dir_place) = (metadata.root(), metadata.last_place(dir));

@@ -1,7 +1,7 @@
 //! Renaming.
 
 use super::{Found, RenameFlags, Vfs};
-use crate::client::{Client, change};
+use crate::client::{Client, change, lock_holders};
 use crate::content::lost_locks::{self, Subject};
 use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, LinkOrRename, NameChange, RequestStamp, Target};
@@ -56,7 +56,7 @@ impl Vfs {
             ..Default::default()
         };
         let moved = self.cached_inode(dir, &name);
-        self.save_open_file(moved).await?;
+        self.save_open_files(moved).await?;
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
         if let Some(ino) = moved.filter(|_| plain && place.check().is_ok()) {
             let naming = LinkOrRename { dir, ino, old: Some(name.clone()), new: name2.clone() };
@@ -95,16 +95,26 @@ impl Vfs {
         self.send_rename(creds, touched, request, place, args).await
     }
 
-    /// Commits a file that is renamed before its close, because others take the new name as a sign
-    /// that it is complete. A refusal is left to that close. Errors: `Interrupted`.
-    async fn save_open_file(&self, moved: Option<Ino>) -> Result<()> {
-        let is_unsaved =
-            |ino: &Ino| self.content.has_writers(*ino) && !self.content.is_work_sent(*ino);
-        let Some(ino) = moved.filter(is_unsaved) else { return Ok(()) };
-        match Box::pin(self.content.save_replacement(ino)).await {
-            Err(error) if error.code == Code::Interrupted => Err(error),
-            _ => Ok(()),
+    /// Commits the files that move before their close, also with a directory, because others take
+    /// the new name as a sign that they are complete. A refusal is left to that close. Errors:
+    /// `Interrupted`.
+    async fn save_open_files(&self, moved: Option<Ino>) -> Result<()> {
+        let attr = moved.and_then(|ino| self.client.metadata.attr(ino));
+        let files = match attr.filter(|attr| attr.kind != Kind::Directory) {
+            Some(attr) => vec![attr.ino],
+            None => self.content.services.files.all().iter().map(|file| file.ino).collect(),
+        };
+        for ino in files {
+            if self.content.has_writers(ino)
+                && lock_holders::covers(&self.client, moved, &[ino])
+                && !self.content.is_work_sent(ino)
+                && let Err(error) = Box::pin(self.content.save_replacement(ino)).await
+                && error.code == Code::Interrupted
+            {
+                return Err(error);
+            }
         }
+        Ok(())
     }
 
     /// Keeps a file from replacing another before the server has its data. `moved` is its inode, if
