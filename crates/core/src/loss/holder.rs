@@ -171,7 +171,7 @@ impl Hold {
                     Descriptor::None => false,
                     Descriptor::Private => id == process.id,
                     Descriptor::Inheritable => true,
-                    Descriptor::Hidden => id == process.id && is_same_user,
+                    Descriptor::Hidden => id == process.id && (is_same_user || id == self.taker),
                 };
             may_have_inherited = !self.older_processes.contains(&id);
         }
@@ -354,6 +354,12 @@ mod tests {
         let hold = lose(&mut holds(Some(10)));
         assert_eq!(stopped(&hold, 7, LOSS), [0, 10, 11, 12, 30, 41, 50, EXITED]);
         assert_eq!(stopped(&hold, 8, LOSS), [10, 11, 12, 30, 41]);
+    }
+
+    #[test]
+    fn regression_hidden_taker_is_stopped_although_its_user_is_unknown() {
+        let hold = Hold { uid: None, taker: 50, ..lose(&mut holds(Some(0))) };
+        assert!(stopped(&hold, 7, LOSS).contains(&50));
     }
 
     #[test]
