@@ -10,6 +10,7 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::change_queue::ChangeKind;
 use dfs_core::name::Name;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -56,7 +57,9 @@ impl Vfs {
             ..Default::default()
         };
         let moved = self.cached_inode(dir, &name);
-        self.save_open_files(moved).await?;
+        if !planted(Fault::RenamedBeforeClose) {
+            self.save_open_files(moved).await?;
+        }
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
         if let Some(ino) = moved.filter(|_| plain && place.check().is_ok()) {
             let naming = LinkOrRename { dir, ino, old: Some(name.clone()), new: name2.clone() };
