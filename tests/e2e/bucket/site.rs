@@ -40,7 +40,11 @@ pub fn until_copied(server: &Server) {
 
 impl<'w> Site<'w> {
     pub fn start(w: &'w World) -> Site<'w> {
-        let s3 = s3::Server::start();
+        Site::start_with(w, s3::Provider::selected())
+    }
+
+    pub fn start_with(w: &'w World, provider: s3::Provider) -> Site<'w> {
+        let s3 = s3::Server::start_with(provider);
         w.left().process(dfs_tests::process::Process::running(s3.pid() as i32).unwrap());
         fs::write(w.dir().join("key"), "0123456789abcdef".repeat(4) + "\n").unwrap();
         Site { w, gateway: Gateway::to(s3.address()), s3 }
