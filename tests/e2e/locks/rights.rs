@@ -69,7 +69,7 @@ fn locks_under_a_right_are_seen_by_others() {
 }
 
 #[test]
-fn regression_work_under_a_right_does_not_succeed_without_the_server() {
+fn regression_work_under_a_lock_does_not_succeed_without_the_server() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let mount = w.mount(&server, "a");
@@ -77,11 +77,11 @@ fn regression_work_under_a_right_does_not_succeed_without_the_server() {
         for (n, change) in changes.into_iter().enumerate() {
             (0..10).for_each(|i| change(mount.at(format!("{n}-{i}"))).unwrap());
             let (file, path) = (with_right(&server, &mount, "lock"), mount.at(n.to_string()));
+            lock(&file, F_WRLCK, 0, 1).unwrap();
+            change(mount.at(format!("{n}-first"))).unwrap();
             assert!(!path.exists());
             server.process().stop();
-            let work = wait::start("the work", move || {
-                lock(&file, F_WRLCK, 0, 1).and_then(|()| change(path)).map(|()| file)
-            });
+            let work = wait::start("the work", move || change(path).map(|()| file));
             let early = work.ends_within(Duration::from_millis(500));
             server.process().resume();
             assert!(early.is_none(), "change {n} has returned early");

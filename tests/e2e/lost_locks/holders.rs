@@ -34,7 +34,9 @@ impl Program {
         let script = "import os, sys; file = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)\n\
             os.fsync(file); os.write(file, b'new'); input('written\\n')\n\
             os.fsync(file); print('saved')";
-        let mut editor = Program::start(w, Command::new("python3").args(["-c", script]).arg(path));
+        // In a session of its own, because the test may hold the lock.
+        let command = ["python3", "-c", script];
+        let mut editor = Program::start(w, Command::new("setsid").args(command).arg(path));
         assert_eq!(editor.answer(), "written");
         editor
     }
@@ -131,6 +133,37 @@ fn regression_lost_flock_stops_its_script_and_no_other_program() {
     });
 }
 
+#[test]
+fn regression_lost_lock_stops_children_that_lack_its_descriptor() {
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts_with_short_sessions();
+        let holders = ["flock", "lockf"].map(|call| {
+            fs::create_dir(a.at(call)).unwrap();
+            let script = format!(
+                "import fcntl, os, subprocess, sys; os.chdir(sys.argv[1]); file = open('LOCK', 'w')\n\
+                 fcntl.{call}(file, fcntl.LOCK_EX); subprocess.run('sh')"
+            );
+            let mut python = Command::new("python3");
+            let mut shell = Program::start(w, python.args(["-c", &script]).arg(a.at(call)));
+            assert!(shell.succeeds("echo first > state"));
+            (call, shell)
+        });
+        a.daemon().stop();
+        let files = ["flock", "lockf"].map(|dir| File::create(b.at(dir).join("LOCK")).unwrap());
+        files[0].lock().unwrap();
+        sys::wait_record_lock(&files[1]).unwrap();
+        sh(w, &server, "echo next | tee b/flock/state b/lockf/state");
+        drop(files);
+        a.daemon().resume();
+        for (dir, mut shell) in holders {
+            assert!(!shell.succeeds("echo stale | tee state >&2"), "{dir}");
+            assert_eq!(fs::read_to_string(b.at(dir).join("state")).unwrap(), "next\n");
+            fs::write(a.at(dir).join("notes"), "notes").unwrap();
+            shell.end();
+        }
+    });
+}
+
 fn recovered(mount: &Mount) -> Vec<String> {
     let entries = RecoveryArea::of(&mount.cache().join("recovered")).list().unwrap();
     let mut paths =
@@ -207,6 +240,6 @@ fn regression_next_mount_saves_the_data_of_a_holder_only_if_nobody_has_taken_its
         assert_eq!(fs::read(b.at("lost/log")).unwrap(), before);
         // The holder has outlived its mount.
         assert_eq!(fs::write(a.at("lost/log"), "x").unwrap_err().raw_os_error(), Some(EIO));
-        sh(w, &server, "echo editor > a/lost/notes");
+        sh(w, &server, "setsid -w sh -c 'echo editor > a/lost/notes'");
     });
 }

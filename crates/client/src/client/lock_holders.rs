@@ -12,7 +12,7 @@ use crate::pending::queue::Guard;
 use crate::pending::queue::fences::current_stamp;
 use crate::wait;
 use dfs_core::lock::Kind;
-use dfs_core::loss::{Descriptor, Hold, Process, Processes, Stamp};
+use dfs_core::loss::{Descriptor, Hold, Process, Processes, Stamp, lineage};
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -178,12 +178,24 @@ pub(crate) fn is_under_lock(client: &Client, position: u64, targets: &[Ino]) -> 
     dirs.into_iter().any(|dir| covers(client, dir, targets))
 }
 
-/// Whether a change of `targets` may return early. After a lock that the mount has granted itself,
-/// the first change waits. A program could otherwise do all its work during an outage, and exit
-/// without an error.
+/// Whether a change of `targets` may return early. A holder's change waits, because the loss of its
+/// lock would undo it after the program has reported success.
 pub(crate) fn may_return_early(client: &Client, targets: &[Ino]) -> bool {
-    client.rpc.has_replied()
-        || !current_stamp().is_some_and(|stamp| is_under_lock(client, stamp.position, targets))
+    let holders = &client.pending.holders;
+    let Some(Stamp { author, .. }) = current_stamp() else { return true };
+    let mut held = holders.with(|all| Vec::from_iter(all.held().cloned()));
+    held.retain(|hold| covers(client, hold.dir, targets));
+    if held.is_empty() {
+        return true;
+    }
+    let (thread, ids) = &mut *holders.last_lineage.lock();
+    if *thread != author.thread {
+        let processes = inspector(client);
+        let found =
+            processes.find(author.thread).into_iter().flat_map(|it| lineage(it, &processes));
+        (*thread, *ids) = (author.thread, found.map(|process| process.id).collect());
+    }
+    !held.iter().any(|hold| hold.is_used_by(author, ids))
 }
 
 /// Checks the current call. Returns a guard for its change, unless no lock concerns that.

@@ -71,9 +71,6 @@ pub(crate) fn lock(
     let decision = cache.lock(client.clock.now(), ino, &client.locks.of(ino), (&wanted, wait));
     if decision == LocalDecision::Granted {
         client.locks.add(ino, lock, one_client);
-        if lock.exclusive {
-            client.rpc.expect_reply();
-        }
     }
     decision
 }

@@ -22,6 +22,8 @@ pub(crate) struct Holders {
     queue: Arc<Queue>,
     /// The device number of the mount, as `major:minor`.
     pub(crate) device: OnceLock<String>,
+    /// The thread that has last made a change under a lock, with its process and the ancestors.
+    pub(crate) last_lineage: Mutex<(u32, Vec<u32>)>,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +48,8 @@ impl Holders {
             state.holds.begin(entry.hold(), 0);
             state.recorded.insert(entry.key(), (entry, None));
         }
-        Holders { state: Mutex::new(state), queue: Arc::clone(queue), device: OnceLock::new() }
+        let (state, queue) = (Mutex::new(state), Arc::clone(queue));
+        Holders { state, queue, device: OnceLock::new(), last_lineage: Mutex::default() }
     }
 
     /// Reads the holds.

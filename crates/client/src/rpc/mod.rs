@@ -27,7 +27,6 @@ use dfs_proto::link::Link;
 use dfs_proto::window::SharedWindow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -57,8 +56,6 @@ pub struct Rpc {
     answering: Arc<watch::Sender<bool>>,
     /// The latest renewal of the session when a connection attempt last failed.
     renewal_before_failure: Arc<watch::Sender<Option<BootTime>>>,
-    /// True from [`expect_reply`](Rpc::expect_reply) until the next reply.
-    expects_reply: Arc<AtomicBool>,
 }
 
 impl Rpc {
@@ -79,28 +76,15 @@ impl Rpc {
             lease_wait: config.lease_wait,
             answering: Arc::new(watch::Sender::new(true)),
             renewal_before_failure: Arc::default(),
-            expects_reply: Arc::default(),
         })
     }
 
     /// Records whether the server is responding.
     fn set_answering(&self, now: bool) {
         self.answering.send_if_modified(|answering| std::mem::replace(answering, now) != now);
-        if now {
-            self.expects_reply.store(false, Ordering::SeqCst);
-        } else {
+        if !now {
             self.renewal_before_failure.send_replace(Some(self.session.renewed_at()));
         }
-    }
-
-    /// Marks a moment after which [`has_replied`](Rpc::has_replied) needs another reply.
-    pub(crate) fn expect_reply(&self) {
-        self.expects_reply.store(true, Ordering::SeqCst);
-    }
-
-    /// Whether a call has succeeded since the last such moment.
-    pub(crate) fn has_replied(&self) -> bool {
-        !self.expects_reply.load(Ordering::SeqCst)
     }
 
     /// Whether the session was renewed after the last failed attempt. A repeated call may get no

@@ -76,6 +76,13 @@ pub struct Process {
     pub id: u32,
     /// The ID of its parent, or 0.
     pub parent: u32,
+    /// The ID of its session (setsid(2)).
+    pub session: u32,
+}
+
+/// A process, followed by its ancestors.
+pub fn lineage(process: Process, all: &impl Processes) -> impl Iterator<Item = Process> {
+    std::iter::successors(Some(process), |child| all.find(child.parent)).take(ANCESTORS_MAX)
 }
 
 /// How a process has a locked file open.
@@ -146,36 +153,49 @@ impl Hold {
         if !self.spans(position) {
             return false;
         }
-        let is_same_user = self.uid.is_some() && author.uid.is_none_or(|uid| Some(uid) == self.uid);
+        let is_same_user = self.has_user(author);
         if author.thread == 0 || self.taker == 0 {
             return is_same_user;
         }
         let is_earlier = position < self.lost_at;
         let Some(process) = processes.find(author.thread) else { return is_same_user };
         let is_newer = |id| !is_earlier && processes.has_newer_lock(id, self);
+        // The taker may leave its work to the programs that it starts, but not to a terminal.
+        let works_for = |it: Process| it.id == self.taker && it.session == process.session;
         let Some(opener) = self.opener else {
-            return process.id == self.taker && !is_newer(process.id);
+            return lineage(process, processes).take_while(|it| !is_newer(it.id)).any(works_for);
         };
-        // They may have closed the file since. The kernel reports a close after it has returned.
-        if is_earlier && [self.taker, opener].contains(&process.id) {
-            return true;
-        }
-        let lineage = std::iter::successors(Some(process), |child| processes.find(child.parent));
         let (mut has_file, mut may_have_inherited) = (false, true);
-        for Process { id, .. } in lineage.take(ANCESTORS_MAX) {
+        for ancestor in lineage(process, processes) {
+            let (id, is_own) = (ancestor.id, ancestor == process || works_for(ancestor));
             if may_have_inherited && is_newer(id) {
                 return false;
             }
+            // They may have closed the file since. The kernel reports a close after it has returned.
             has_file = has_file
+                || is_earlier && is_own && [self.taker, opener].contains(&id)
                 || match processes.descriptor(id, self) {
                     Descriptor::None => false,
-                    Descriptor::Private => id == process.id,
+                    Descriptor::Private => is_own,
                     Descriptor::Inheritable => true,
-                    Descriptor::Hidden => id == process.id && (is_same_user || id == self.taker),
+                    Descriptor::Hidden => is_own && (is_same_user || id == self.taker),
                 };
             may_have_inherited = !self.older_processes.contains(&id);
         }
         has_file
+    }
+
+    /// Whether a thread works under this lock while it is held. `lineage` has the IDs of its process
+    /// and of the ancestors, if they are known. Open files are too slow to inspect for each change.
+    pub fn is_used_by(&self, author: Author, lineage: &[u32]) -> bool {
+        if lineage.is_empty() || self.taker == 0 {
+            return self.has_user(author);
+        }
+        lineage.iter().any(|id| *id == self.taker || Some(*id) == self.opener)
+    }
+
+    fn has_user(&self, author: Author) -> bool {
+        self.uid.is_some() && author.uid.is_none_or(|uid| Some(uid) == self.uid)
     }
 
     /// Whether this lost lock rejects unsaved data in its directory or below. A program that has
@@ -268,6 +288,11 @@ impl Holds {
         self.released.retain(|hold| hold.span.end > position);
     }
 
+    /// The holds that are neither released nor lost.
+    pub fn held(&self) -> impl Iterator<Item = &Hold> {
+        self.held.values()
+    }
+
     /// The holds that can still be lost.
     pub fn at_risk(&self) -> impl Iterator<Item = &Hold> {
         self.held.values().chain(&self.released)
@@ -285,14 +310,19 @@ mod tests {
 
     const LOCK: Ino = Ino(5);
     const LOSS: u64 = 20;
+    /// The only process in a session of its own.
+    const SHELL: u32 = 14;
 
     /// Each running thread with its process, its parent and its descriptor.
-    const THREADS: [(u32, u32, u32, Descriptor); 11] = [
+    const THREADS: [(u32, u32, u32, Descriptor); 13] = [
         (1, 1, 0, Descriptor::Hidden),
         // The holder, its second thread, and a child that has closed its descriptors.
         (10, 10, 1, Descriptor::Inheritable),
         (11, 10, 1, Descriptor::Inheritable),
         (12, 12, 10, Descriptor::None),
+        // A terminal that the holder has started, and a shell in it.
+        (13, 13, 10, Descriptor::None),
+        (SHELL, SHELL, 13, Descriptor::None),
         // An editor.
         (20, 20, 1, Descriptor::None),
         // A process that does not pass the file on, and its child.
@@ -310,7 +340,8 @@ mod tests {
 
     impl Processes for Machine {
         fn find(&self, thread: u32) -> Option<Process> {
-            THREADS.iter().find(|it| it.0 == thread).map(|it| Process { id: it.1, parent: it.2 })
+            let &(_, id, parent, _) = THREADS.iter().find(|it| it.0 == thread)?;
+            Some(Process { id, parent, session: if id == SHELL { id } else { 1 } })
         }
 
         fn descriptor(&self, process: u32, _: &Hold) -> Descriptor {
@@ -342,18 +373,34 @@ mod tests {
     }
 
     #[test]
-    fn lock_of_a_process_stops_its_threads_and_what_cannot_be_identified() {
+    fn lock_of_a_process_stops_its_threads_and_children_and_what_cannot_be_identified() {
         let hold = lose(&mut holds(None));
-        assert_eq!(stopped(&hold, 7, LOSS - 1), [0, 10, 11, EXITED]);
-        assert_eq!(stopped(&hold, 8, LOSS - 1), [10, 11]);
+        assert_eq!(stopped(&hold, 7, LOSS - 1), [0, 10, 11, 12, 13, EXITED]);
+        assert_eq!(stopped(&hold, 8, LOSS - 1), [10, 11, 12, 13]);
         assert_eq!(stopped(&Hold { taker: 0, ..hold }, 8, LOSS), [0; 0]);
     }
 
     #[test]
     fn lock_of_an_open_file_stops_all_that_share_it_without_a_newer_lock() {
         let hold = lose(&mut holds(Some(10)));
-        assert_eq!(stopped(&hold, 7, LOSS), [0, 10, 11, 12, 30, 41, 50, EXITED]);
-        assert_eq!(stopped(&hold, 8, LOSS), [10, 11, 12, 30, 41]);
+        assert_eq!(stopped(&hold, 7, LOSS), [0, 10, 11, 12, 13, SHELL, 30, 41, 50, EXITED]);
+        assert_eq!(stopped(&hold, 8, LOSS), [10, 11, 12, 13, SHELL, 30, 41]);
+    }
+
+    #[test]
+    fn regression_child_of_the_taker_is_stopped_without_the_descriptor() {
+        let hold = Hold { taker: 30, ..lose(&mut holds(Some(30))) };
+        assert!(stopped(&hold, 8, LOSS).contains(&31));
+    }
+
+    #[test]
+    fn held_lock_is_used_by_the_descendants_of_its_taker_and_opener() {
+        let holds = holds(Some(30));
+        let is_used = |uid, lineage: &[u32]| {
+            holds.at_risk().any(|hold| hold.is_used_by(stamp(uid, 0, 0).author, lineage))
+        };
+        assert!(is_used(8, &[12, 10, 1]) && is_used(8, &[31, 30, 1]) && is_used(7, &[]));
+        assert!(!is_used(7, &[20, 1]) && !is_used(8, &[]));
     }
 
     #[test]

@@ -14,4 +14,4 @@ mod file;
 mod holder;
 
 pub use file::{Access, Cause, Event, FileLosses, Reason, Verdict};
-pub use holder::{Author, Authors, Descriptor, Hold, Holds, Process, Processes, Stamp};
+pub use holder::{Author, Authors, Descriptor, Hold, Holds, Process, Processes, Stamp, lineage};
