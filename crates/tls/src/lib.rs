@@ -16,6 +16,8 @@ pub mod pem_file;
 mod pin;
 mod seal;
 mod ticket;
+#[doc(hidden)]
+pub mod verifier;
 
 #[doc(hidden)]
 pub use compat::*;

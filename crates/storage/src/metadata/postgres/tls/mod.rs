@@ -3,11 +3,11 @@
 //! The files are read for each connection, so renewed certificates take effect without a restart.
 
 mod connector;
-mod verifier;
 
 use super::address::{Address, Endpoint, invalid};
 use connector::Connector;
 use dfs_core::{Code, FsError, Result};
+use dfs_tls::verifier::{Host, Trust, Verifier};
 use rustls::ClientConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::PrivateKeyDer;
@@ -18,7 +18,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_postgres::config::SslMode;
-use verifier::{Trust, Verifier};
 
 /// Where distributions keep the CA certificates that `sslrootcert=system` means.
 const SYSTEM_ROOTS: [&str; 4] = [
@@ -75,7 +74,7 @@ pub(super) fn connector(address: &Address, endpoint: &Endpoint, mode: Mode) -> R
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Verifier {
         trust: trust(address, mode, &provider)?,
-        host: (mode == Mode::VerifyFull).then(|| endpoint.host.clone()),
+        host: if mode == Mode::VerifyFull { Host::Named(endpoint.host.clone()) } else { Host::Any },
         algorithms: provider.signature_verification_algorithms,
     };
     let builder = ClientConfig::builder_with_provider(provider.clone())

@@ -1,7 +1,7 @@
-//! Verification of the server's certificate.
+//! Verification of the certificates of other programs' servers: PostgreSQL and S3.
 //!
-//! rustls verifies chains. It rejects three common kinds of certificate that libpq accepts, so they
-//! are handled here: a self-signed certificate that is its own root, an X.509 version 1
+//! rustls verifies chains. It rejects three common kinds of certificate that libpq and curl accept,
+//! so they are handled here: a self-signed certificate that is its own root, an X.509 version 1
 //! certificate, and a host name that is given only as the common name.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -16,26 +16,39 @@ use std::sync::Arc;
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate, X509Version};
 
-/// The checks that `sslmode` asks for. The server must always prove that it has its private key.
+/// The checks of a connection. The server must always prove that it has its private key.
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub struct Verifier {
     /// `None`: any issuer is accepted.
     pub trust: Option<Trust>,
-    /// `None`: any host name is accepted.
-    pub host: Option<String>,
+    /// The name that the certificate must have.
+    pub host: Host,
+    /// The accepted signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// The host name that a certificate must be valid for.
+#[derive(Debug)]
+pub enum Host {
+    /// The name is not checked.
+    Any,
+    /// The name with which the connection was opened.
+    Requested,
+    /// This name, whatever the connection was opened with.
+    Named(String),
 }
 
 /// Root certificates and revocation lists.
 #[derive(Debug)]
-pub(super) struct Trust {
+pub struct Trust {
     roots: Vec<CertificateDer<'static>>,
     chains: Arc<WebPkiServerVerifier>,
     checks_revocation: bool,
 }
 
 impl Trust {
-    pub(super) fn new(
+    /// Fails if none of the roots is usable.
+    pub fn new(
         roots: Vec<CertificateDer<'static>>,
         revoked: Vec<CertificateRevocationListDer<'static>>,
         provider: Arc<CryptoProvider>,
@@ -89,8 +102,13 @@ impl ServerCertVerifier for Verifier {
                 Err(error) => return Err(error),
             }
         }
-        match &self.host {
-            Some(host) if !names_host(&certificate, host) => {
+        let host = match &self.host {
+            Host::Any => None,
+            Host::Requested => Some(name.to_str()),
+            Host::Named(host) => Some(host.into()),
+        };
+        match host {
+            Some(host) if !names_host(&certificate, &host) => {
                 Err(Error::General(format!("the certificate is not valid for host name '{host}'")))
             }
             _ => Ok(ServerCertVerified::assertion()),
