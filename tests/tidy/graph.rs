@@ -13,7 +13,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/krb5", &["dfs-core"]),
     ("crates/oracle", &["dfs-core"]),
     ("crates/tls", &["dfs-core"]),
-    ("crates/bucket", &["dfs-core", "dfs-proto", "dfs-threads"]),
+    ("crates/bucket", &["dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
     ("crates/storage", &["dfs-bucket", "dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
     ("crates/nameserver", &["dfs-core", "dfs-proto", "dfs-storage", "dfs-threads"]),
     (
