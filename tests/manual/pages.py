@@ -10,6 +10,7 @@ INSTALL = "docs/guide/install.md"
 # Excuses the block that follows it. It must give a reason.
 MARKER = re.compile(r"<!-- not run: \S.* -->")
 FENCE = re.compile(r" *(```+|~~~+)(.*)")
+PROMPT = "$ "
 
 
 @dataclass
@@ -27,9 +28,16 @@ class Block:
         return f"{self.page.name}:{self.line}"
 
     def commands(self) -> list[str]:
-        """Return the lines of a shell block, with continuation lines joined."""
-        assert self.language in ("", "sh"), f"{self} is not a shell block"
-        return [line for line in self.text.replace("\\\n", "").splitlines() if line.strip()]
+        """Return the commands of a shell block, with continuation lines joined.
+
+        In a `console` block, a command follows a prompt, and the other lines are its output.
+        """
+        assert self.language in ("", "sh", "console"), f"{self} is not a shell block"
+        lines = [line for line in self.text.replace("\\\n", "").splitlines() if line.strip()]
+        if self.language == "console":
+            lines = [line.removeprefix(PROMPT) for line in lines if line.startswith(PROMPT)]
+        assert lines, f"{self} has no command"
+        return lines
 
     def passed(self) -> None:
         """Record that the whole block has run."""

@@ -41,6 +41,11 @@ def test_blocks_must_run_in_order() -> None:
         page.assert_complete()
 
 
+def test_console_block_runs_only_lines_with_a_prompt() -> None:
+    [block] = Page("page", "```console\n$ a \\\n  b\noutput\n$ c\n```\n").blocks
+    assert block.commands() == ["a   b", "c"]
+
+
 def test_indented_block_is_refused() -> None:
     with pytest.raises(ValueError, match="page:3"):
         Page("page", "text\n\n    command\n")
