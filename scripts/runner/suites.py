@@ -49,6 +49,8 @@ class RustSuite(Suite):
     # Only the tests whose names contain this text.
     only: str = ""
     environment: dict[str, str] = field(default_factory=dict)
+    # If there are any, the tests whose names have none of these prefixes are left to --long.
+    sample: tuple[str, ...] = ()
 
     def test_targets(self) -> list[str]:
         """Return the cargo options that select its test binaries."""
@@ -69,6 +71,7 @@ class RustSuite(Suite):
                     continue
                 name = f"{binary.label()} {test}{variant}"
                 command = [binary.path, test, "--exact", "--include-ignored", "--nocapture"]
+                tier = next((t for t in later if name.startswith(later[t])), Tier.DEFAULT)
                 yield Job(
                     self.name,
                     name,
@@ -76,7 +79,7 @@ class RustSuite(Suite):
                     TEST_TIMEOUT_S,
                     binary.directory,
                     environment | ({"DFS_PLAIN_TEST": "1"} if is_plain else {}),
-                    tier=next((t for t in later if name.startswith(later[t])), Tier.DEFAULT),
+                    tier=Tier.LONG if self.sample and not test.startswith(self.sample) else tier,
                 )
 
 
@@ -155,6 +158,19 @@ SUITES = [
         targets=("e2e",),
         only="leases",
         environment={"DFS_E2E_THREADS": "4"},
+    ),
+    RustSuite(
+        "minio",
+        ALL,
+        "bucket tests against MinIO instead of SeaweedFS: a sample, and all with --long",
+        targets=("e2e",),
+        only="bucket::",
+        environment={"DFS_TEST_S3": "minio"},
+        sample=(
+            "bucket::backup::generations_in_a_bucket_",
+            "bucket::tree_comes_back_",
+            "bucket::wrong_settings_",
+        ),
     ),
     Suite("seeds", LONG, "simulations with new seeds"),
     Suite("minimal", LONG, "the build without S3 support", needs_programs=False),
