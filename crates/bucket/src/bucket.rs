@@ -1,5 +1,7 @@
-//! Requests to a bucket, with timeouts, retries and counters.
+//! Requests to a bucket, with retries and counters.
 
+use crate::transfer::{Failure, Link, Load, RateLimit};
+use crate::unreadable::{self, Readability, is_unreadable};
 use crate::{Location, s3};
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
@@ -7,13 +9,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
 
-/// The timeout of a request. It doubles after each timeout, so that a slow link makes progress.
-const TIMEOUT: Duration = Duration::from_secs(15);
-const DOUBLINGS_MAX: u32 = 5;
 /// The pauses between attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -74,13 +73,15 @@ impl Traffic {
     }
 }
 
-/// The keys below one prefix of a bucket. Clones share the connections and the counters.
+/// The keys below one prefix of a bucket. Clones share the connections, the window and the
+/// counters.
 #[derive(Clone)]
 pub struct Bucket {
     location: Location,
     backend: Arc<dyn Backend>,
     retry_time: Duration,
-    doublings: Arc<AtomicU32>,
+    link: Arc<Link>,
+    readability: Arc<Mutex<Readability>>,
     traffic: Arc<Mutex<Traffic>>,
 }
 
@@ -96,8 +97,8 @@ impl Bucket {
 
     /// A bucket of any backend.
     pub fn new(location: Location, backend: Arc<dyn Backend>) -> Bucket {
-        let (doublings, traffic) = Default::default();
-        Bucket { location, backend, retry_time: RETRY_TIME, doublings, traffic }
+        let (link, readability, traffic) = Default::default();
+        Bucket { location, backend, retry_time: RETRY_TIME, link, readability, traffic }
     }
 
     /// Its address.
@@ -110,27 +111,41 @@ impl Bucket {
         self.traffic.lock().clone()
     }
 
+    /// Limits the rate of all uploads and downloads together, for all clones.
+    pub fn set_rate_limit(&self, limit: RateLimit) {
+        self.link.set_rate_limit(limit);
+    }
+
     pub(crate) fn set_retry_time(&mut self, retry_time: Duration) {
         self.retry_time = retry_time;
     }
 
     pub(crate) async fn get(&self, key: &str, first: Option<u64>) -> Result<Bytes> {
-        let value = self.request("get", key, || self.backend.get(self.full(key), first)).await?;
+        let load = if first.is_some() { Load::Light } else { Load::Download };
+        let value = self.request("get", key, load, move |it, key| it.get(key, first)).await?;
+        if first.is_none() {
+            self.link.note_download(value.len() as u64);
+            self.readability.lock().note_transferred(key);
+        }
         self.traffic.lock().bytes_read += value.len() as u64;
         Ok(value)
     }
 
     pub(crate) async fn put(&self, key: &str, value: Bytes) -> Result<()> {
-        self.request("put", key, || self.backend.put(self.full(key), value.clone())).await?;
-        self.traffic.lock().bytes_written += value.len() as u64;
+        let len = value.len() as u64;
+        self.request("put", key, Load::Upload(len), move |it, key| it.put(key, value)).await?;
+        self.readability.lock().note_transferred(key);
+        self.traffic.lock().bytes_written += len;
         Ok(())
     }
 
     /// The keys of the page lack `prefix`.
     pub(crate) async fn list(&self, prefix: &str, token: Option<String>) -> Result<Page> {
         let full = self.full(prefix);
-        let page = self.request("list", prefix, || self.backend.list(full.clone(), token.clone()));
+        let page = self.request("list", prefix, Load::Light, move |it, full| it.list(full, token));
         let Page { keys, next } = page.await?;
+        let own = keys.iter().filter_map(|(key, _)| key.strip_prefix(&self.location.prefix));
+        own.take(2).for_each(|key| self.readability.lock().note_listed(key));
         let relative = |(key, bytes): (String, _)| Some((key.strip_prefix(&full)?.into(), bytes));
         Ok(Page { keys: keys.into_iter().filter_map(relative).collect(), next })
     }
@@ -152,8 +167,9 @@ impl Bucket {
 
     pub(crate) async fn delete(&self, keys: &[String]) -> Result<()> {
         for keys in keys.chunks(DELETIONS_MAX) {
-            let full = || keys.iter().map(|key| self.full(key)).collect();
-            self.request("delete", &keys[0], || self.backend.delete(full())).await?;
+            let full = Vec::from_iter(keys.iter().map(|key| self.full(key)));
+            self.request("delete", &keys[0], Load::Light, move |it, _| it.delete(full)).await?;
+            keys.iter().for_each(|key| self.readability.lock().note_absent(key));
         }
         Ok(())
     }
@@ -172,53 +188,123 @@ impl Bucket {
         format!("{}{key}", self.location.prefix)
     }
 
-    /// Repeats a request while the bucket is unavailable, for a limited time.
-    async fn request<'a, T>(
+    /// Runs a request with its retries. `send` gets the full key.
+    ///
+    /// The request has its own task, so that a caller that stops polling it does not block the
+    /// window.
+    async fn request<T: Send + 'static>(
         &self,
         operation: &'static str,
         key: &str,
-        send: impl Fn() -> BoxFuture<'a, Result<T>>,
+        load: Load,
+        send: impl FnOnce(&dyn Backend, String) -> BoxFuture<'_, Result<T>> + Clone + Send + 'static,
     ) -> Result<T> {
-        let (began, mut pause) = (Instant::now(), PAUSE_MIN);
-        let result = loop {
-            match self.attempt(operation, send()).await {
-                Err(error)
-                    if error.code == Code::Unavailable
-                        && began.elapsed() + pause < self.retry_time => {}
-                result => break result,
+        let (this, key) = (self.clone(), key.to_owned());
+        let task = dfs_threads::spawn(Box::pin(async move {
+            let result = this.repeat(operation, &key, load, send).await;
+            this.traffic.lock().record(operation, failure_of(&result));
+            result
+        }));
+        let _abort = AbortOnDrop(task.abort_handle());
+        task.await
+            .unwrap_or_else(|_| Err(FsError::new(Code::Unavailable, "the process is stopping")))
+    }
+
+    /// Repeats a request while the bucket is unavailable, for a limited time after its last
+    /// progress. A download is also repeated until it is known whether only its value fails.
+    async fn repeat<T>(
+        &self,
+        operation: &'static str,
+        key: &str,
+        load: Load,
+        send: impl FnOnce(&dyn Backend, String) -> BoxFuture<'_, Result<T>> + Clone,
+    ) -> Result<T> {
+        let (mut first_failure, mut pause) = (None, PAUSE_MIN);
+        // When the failures began between which other keys could be read, and their number.
+        let mut isolated = None;
+        let FsError { code, message } = loop {
+            let Failure { error, silence, is_outage } =
+                match self.attempt(operation, key, load, send.clone()).await {
+                    Ok(value) => return Ok(value),
+                    Err(failure) => failure,
+                };
+            if error.code == Code::NotFound {
+                self.readability.lock().note_absent(key);
+                break error;
+            }
+            self.traffic.lock().failed += 1;
+            let (failed_at, waited) = *first_failure.get_or_insert((Instant::now(), silence));
+            if operation == "get"
+                && !is_outage
+                && let Some(probed) = self.read_other(key).await
+            {
+                let (since, failures) = isolated.get_or_insert((Instant::now(), 0));
+                *failures += 1;
+                if self.readability.lock().decide(key, &probed, *failures, since.elapsed()) {
+                    let name = format!("{}/{key}", self.location);
+                    return Err(unreadable::error(&name, &error.message));
+                }
+            } else if error.code == Code::Unavailable
+                && waited + failed_at.elapsed() + pause < self.retry_time
+            {
+                isolated = None;
+            } else {
+                break error;
             }
             sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
         };
-        let result = result.map_err(|FsError { code, message }| {
-            FsError::new(code, format!("{}: cannot {operation} {key}: {message}", self.location))
-        });
-        self.traffic.lock().record(operation, failure_of(&result));
-        result
+        Err(FsError::new(code, format!("{}: cannot {operation} {key}: {message}", self.location)))
     }
 
     async fn attempt<T>(
         &self,
         operation: &'static str,
-        request: BoxFuture<'_, Result<T>>,
-    ) -> Result<T> {
-        *self.traffic.lock().requests.entry(operation).or_default() += 1;
-        let (began, doublings) = (Instant::now(), self.doublings.load(Ordering::Relaxed));
-        let limit = TIMEOUT * (1 << doublings);
-        let result = timeout(limit, request).await.unwrap_or_else(|_| {
-            self.doublings.fetch_max(DOUBLINGS_MAX.min(doublings + 1), Ordering::Relaxed);
-            Err(FsError::new(Code::Unavailable, format!("no reply in {} s", limit.as_secs())))
-        });
-        // Listings and deletions are small, so they say nothing about the speed of the link.
-        if result.is_ok() && ["get", "put"].contains(&operation) && began.elapsed() < limit / 8 {
-            self.doublings.store(doublings.saturating_sub(1), Ordering::Relaxed);
+        key: &str,
+        load: Load,
+        send: impl FnOnce(&dyn Backend, String) -> BoxFuture<'_, Result<T>>,
+    ) -> Result<T, Failure> {
+        let send = || {
+            *self.traffic.lock().requests.entry(operation).or_default() += 1;
+            send(&*self.backend, self.full(key))
+        };
+        self.link.attempt(load, send, || Box::pin(self.is_answering())).await
+    }
+
+    /// Whether the server answers a small request, if only with a refusal.
+    async fn is_answering(&self) -> bool {
+        let Some(key) = self.readability.lock().probes("").pop() else { return false };
+        *self.traffic.lock().requests.entry("get").or_default() += 1;
+        let reply = self.backend.get(self.full(&key), Some(1)).await;
+        !reply.is_err_and(|error| error.code == Code::Unavailable)
+    }
+
+    /// Returns a key other than `failed` whose first byte can be read now.
+    async fn read_other(&self, failed: &str) -> Option<String> {
+        let keys = self.readability.lock().probes(failed);
+        for key in keys {
+            match self.attempt("get", &key, Load::Light, |it, key| it.get(key, Some(1))).await {
+                Ok(_) => return Some(key),
+                Err(failure) if failure.is_outage => break,
+                Err(Failure { error, .. }) if error.code == Code::NotFound => {
+                    self.readability.lock().note_absent(&key);
+                }
+                Err(_) => {}
+            }
         }
-        self.traffic.lock().failed += u64::from(failure_of(&result).is_some());
-        result
+        None
     }
 }
 
-/// A missing key is an answer, not a failure of the bucket.
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// A missing or unreadable key is not a failure of the bucket.
 fn failure_of<T>(result: &Result<T>) -> Option<&FsError> {
-    result.as_ref().err().filter(|error| error.code != Code::NotFound)
+    result.as_ref().err().filter(|error| error.code != Code::NotFound && !is_unreadable(error))
 }

@@ -4,7 +4,7 @@
 //! | Type | Adds |
 //! |---|---|
 //! | [`Backend`] | single requests: to an S3 server, or to [`memory`] in tests |
-//! | [`Bucket`] | the prefix, timeouts, retries and counters |
+//! | [`Bucket`] | the prefix, the window, timeouts, retries and counters |
 //! | [`Volume`] | the keys that belong to dfs, compression and encryption |
 //! | [`Catalog`], [`Generation`] | owners, and incremental copies of the metadata |
 
@@ -17,6 +17,8 @@ mod keys;
 mod location;
 mod marker;
 pub mod memory;
+#[cfg(feature = "s3")]
+mod metered;
 mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
@@ -26,6 +28,8 @@ mod s3;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod transfer;
+mod unreadable;
 mod volume;
 
 pub use bucket::{Backend, Bucket, Page, Traffic};
@@ -34,4 +38,6 @@ pub use generation::{Generation, GenerationWriter, LogRange};
 pub use keys::KeyFile;
 pub use location::Location;
 pub use marker::EndMarker;
+pub use transfer::{CONCURRENCY, RateLimit};
+pub use unreadable::{is_damaged, is_unreadable};
 pub use volume::{Contents, Repair, Volume, object_key};

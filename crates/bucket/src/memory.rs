@@ -5,7 +5,7 @@ use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -34,19 +34,30 @@ type Values = BTreeMap<String, Bytes>;
 pub struct Memory {
     /// All keys with their values.
     pub values: Arc<Mutex<Values>>,
+    unreadable: Arc<Mutex<BTreeSet<String>>>,
     fate: Box<dyn Fn() -> Fate + Send + Sync>,
 }
 
 impl Memory {
     /// An empty bucket that calls `fate` for each request.
     pub fn new(fate: impl Fn() -> Fate + Send + Sync + 'static) -> Arc<Memory> {
-        Arc::new(Memory { values: Arc::default(), fate: Box::new(fate) })
+        Arc::new(Memory {
+            values: Arc::default(),
+            unreadable: Arc::default(),
+            fate: Box::new(fate),
+        })
     }
 
     /// The same values without faults or delays.
     pub fn reliable(&self) -> Arc<Memory> {
         let fate = Box::new(|| Fate::Answered(Duration::ZERO));
-        Arc::new(Memory { values: self.values.clone(), fate })
+        Arc::new(Memory { values: self.values.clone(), unreadable: self.unreadable.clone(), fate })
+    }
+
+    /// Breaks off each download of a key until it is written again, as storage with its own
+    /// checksums does for a corrupt value.
+    pub fn set_unreadable(&self, key: &str) {
+        self.unreadable.lock().insert(key.into());
     }
 
     fn request<T: Send>(
@@ -80,14 +91,20 @@ impl Memory {
 
 impl Backend for Memory {
     fn get(&self, key: String, first: Option<u64>) -> BoxFuture<'_, Result<Bytes>> {
+        let is_unreadable = self.unreadable.lock().contains(&key);
         self.request(move |values| {
             let value = values.get(&key).ok_or(FsError::new(Code::NotFound, "NoSuchKey"))?;
+            if is_unreadable {
+                return Err(FsError::new(Code::Unavailable, "the download broke off"));
+            }
             Ok(value.slice(..first.map_or(value.len(), |len| value.len().min(len as usize))))
         })
     }
 
     fn put(&self, key: String, value: Bytes) -> BoxFuture<'_, Result<()>> {
+        let unreadable = self.unreadable.clone();
         self.request(move |values| {
+            unreadable.lock().remove(&key);
             values.insert(key, value);
             Ok(())
         })

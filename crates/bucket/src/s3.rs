@@ -117,7 +117,7 @@ impl S3 {
         let endpoint = value(Key::S3Endpoint).or(value(Key::Endpoint)).unwrap_or_default();
         if roots.as_ref().is_some_and(Vec::is_empty) && !endpoint.starts_with("http://") {
             return Err(invalid(
-                "this machine has no CA certificates: install ca-certificates, or set AWS_CA_BUNDLE",
+                "no CA certificates were found: install ca-certificates, or set AWS_CA_BUNDLE",
             ));
         }
         let secrets = [Key::SecretAccessKey, Key::Token].into_iter().filter_map(value).collect();

@@ -51,12 +51,12 @@ pub enum Repair {
 }
 
 /// A volume with its keys. Its methods fail as [`Backend`](crate::Backend), and with `BadChecksum`
-/// for a corrupt value.
+/// for a corrupt value. A read may also find its value [unreadable](crate::is_unreadable).
 #[derive(Clone)]
 pub struct Volume {
     bucket: Bucket,
     pub(crate) descriptor: Descriptor,
-    keys: Arc<Keys>,
+    pub(crate) keys: Arc<Keys>,
     key_file: Option<KeyFile>,
     pub(crate) threads: Threads,
 }
