@@ -17,7 +17,16 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
     ("fuser", &["crates/cli/src/txn/overlay/fuse.rs", "dfs-fuse/src/"]),
     ("globset", &["crates/nameserver/src/paths/list.rs"]),
-    ("http_body", &["proto/src/bulk/reader.rs", "proto/src/bulk/body.rs", "proto/src/codec.rs"]),
+    (
+        "http_body",
+        &[
+            "crates/bucket/src/metered.rs",
+            "crates/bucket/src/s3/service.rs",
+            "proto/src/bulk/reader.rs",
+            "proto/src/bulk/body.rs",
+            "proto/src/codec.rs",
+        ],
+    ),
     (
         "hyper_util",
         &[
@@ -104,7 +113,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "tests/sim/src/sync/",
         ],
     ),
-    ("object_store", &["crates/bucket/src/s3.rs"]),
+    ("object_store", &["crates/bucket/src/s3", "crates/bucket/src/metered.rs"]),
     ("pin_project_lite", &["crates/client/src/interrupt.rs"]),
     ("prometheus_client", &["crates/metrics/"]),
     // Besides the wire protocol, the metadata store and the client's deferred creates are stored as

@@ -66,7 +66,7 @@ impl ErrorReply {
             (401 | 403, _) => Code::AccessDenied,
             // A proxy's 404 says nothing about the key. A restarting proxy sends it too.
             (404, "") | (408 | 409 | 412 | 423 | 425 | 429 | 499, _) => Code::Unavailable,
-            // An error in the body of a successful reply is that of a deletion, as for a locked key.
+            // A successful reply can have an error in its body, as for deleting a locked key.
             (200, code) if code.contains("SlowDown") || code.is_empty() => Code::Unavailable,
             (200 | 300..=499 | 501 | 507, _) => Code::Invalid,
             _ => Code::Unavailable,
