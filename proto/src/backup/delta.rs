@@ -8,7 +8,7 @@ use aws_lc_rs::digest::{Context, SHA256, digest};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, OpenFlags};
 use std::collections::HashMap;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -47,8 +47,8 @@ pub struct Database {
     tables_sql: String,
     /// The statements that create everything else.
     indexes_sql: String,
-    /// The quoted name and the number of columns of each table.
-    tables: Vec<(String, usize)>,
+    /// The quoted names of each table and its columns.
+    tables: Vec<(String, Vec<String>)>,
 }
 
 impl Database {
@@ -70,8 +70,9 @@ impl Database {
         let mut tables = Vec::new();
         for (is_table, name, sql) in schema {
             if is_table {
-                let name = format!("\"{}\"", name.replace('"', "\"\""));
-                let columns = connection.prepare(&format!("SELECT * FROM {name}"))?.column_count();
+                let name = quote(&name);
+                let select = connection.prepare(&format!("SELECT * FROM {name}"))?;
+                let columns = select.column_names().into_iter().map(quote).collect();
                 tables.push((name, columns));
                 tables_sql += &sql;
             } else {
@@ -143,9 +144,46 @@ impl Database {
         }
         new.execute_batch(&self.indexes_sql)?;
         commit(new)?;
-        let new = Database::open(to)?;
-        let mut total = new.start_total();
-        new.each_chunk(|chunk| {
+        Database::open(to)?.verify(delta)
+    }
+
+    /// Like [`apply_delta`](Database::apply_delta), but `copy` is a copy of this database's file.
+    /// Only pages with changed rows are written, so a reflinked copy keeps sharing the others.
+    /// Also fails if the result is corrupt or has many free pages; a new file has neither defect.
+    pub fn patch_copy(&self, delta: &mut (impl Read + Seek), copy: &Path) -> Result<()> {
+        let new = open_unsynced(copy)?;
+        // Purged data must not remain in free pages.
+        new.execute_batch("PRAGMA secure_delete = ON; BEGIN")?;
+        // All deletions come first, because a new row may have the key of an old one.
+        let (mut number, mut run) = (0, next_run(delta, |_| Ok(()))?);
+        self.each_chunk(|chunk| {
+            match run.as_ref().filter(|run| run.contains(&number)) {
+                Some(kept) if kept.end == number + 1 => run = next_run(delta, |_| Ok(()))?,
+                Some(_) => {}
+                None => self.delete(chunk, &new)?,
+            }
+            number += 1;
+            Ok(())
+        })?;
+        delta.rewind()?;
+        while self.apply_rows(delta, &new)?.is_some() {}
+        let pages = |name| new.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
+        if pages("freelist_count")? > pages("page_count")? / 4 {
+            return Err("the database has shrunk".into());
+        }
+        // The digests do not cover the indexes, which the copy has inherited.
+        let report: String = new.pragma_query_value(None, "integrity_check", |row| row.get(0))?;
+        if report != "ok" {
+            return Err(report.into());
+        }
+        commit(new)?;
+        Database::open(copy)?.verify(delta)
+    }
+
+    /// Compares the database with the digest at the end of a delta.
+    fn verify(&self, delta: &mut dyn Read) -> Result<()> {
+        let mut total = self.start_total();
+        self.each_chunk(|chunk| {
             total.update(&digest_of(chunk));
             Ok(())
         })?;
@@ -155,33 +193,38 @@ impl Database {
         Ok(())
     }
 
-    /// Inserts the delta's rows up to its next run of old chunks, which it returns; `None` at the
-    /// end of the delta.
+    /// Inserts the delta's rows up to its next run of old chunks, and returns that run.
     fn apply_rows(&self, delta: &mut dyn Read, new: &Connection) -> Result<Option<Range<u64>>> {
-        loop {
-            match read_array(delta)? {
-                [ROWS] => {
-                    let (len, mut chunk) = (read_number(delta)?, Vec::new());
-                    delta.take(len).read_to_end(&mut chunk)?;
-                    self.insert(&chunk, new)?;
-                }
-                [KEEP] => return Ok(Some(read_number(delta)?..read_number(delta)?)),
-                [END] => return Ok(None),
-                _ => return Err("the delta has an unknown record".into()),
-            }
-        }
+        next_run(delta, |chunk| self.insert(chunk, new))
     }
 
-    fn insert(&self, mut chunk: &[u8], new: &Connection) -> Result<()> {
+    fn insert(&self, chunk: &[u8], new: &Connection) -> Result<()> {
+        self.execute_per_row(chunk, new, |name, columns| {
+            format!("INSERT INTO {name} VALUES ({})", vec!["?"; columns.len()].join(", "))
+        })
+    }
+
+    fn delete(&self, chunk: &[u8], new: &Connection) -> Result<()> {
+        self.execute_per_row(chunk, new, |name, columns| {
+            format!("DELETE FROM {name} WHERE {} IS ?", columns.join(" IS ? AND "))
+        })
+    }
+
+    /// `sql` builds a statement with one parameter per column, from the names in a table.
+    fn execute_per_row(
+        &self,
+        mut chunk: &[u8],
+        new: &Connection,
+        sql: impl FnOnce(&str, &[String]) -> String,
+    ) -> Result<()> {
         let table = usize::try_from(read_number(&mut chunk)?)?;
         let (name, columns) = self.tables.get(table).ok_or("the delta has an unknown table")?;
-        let values = vec!["?"; *columns].join(", ");
-        let mut insert = new.prepare_cached(&format!("INSERT INTO {name} VALUES ({values})"))?;
+        let mut statement = new.prepare_cached(&sql(name, columns))?;
         while !chunk.is_empty() {
-            for column in 1..=*columns {
-                insert.raw_bind_parameter(column, ToSqlOutput::Borrowed(decode(&mut chunk)?))?;
+            for column in 1..=columns.len() {
+                statement.raw_bind_parameter(column, ToSqlOutput::Borrowed(decode(&mut chunk)?))?;
             }
-            insert.raw_execute()?;
+            statement.raw_execute()?;
         }
         Ok(())
     }
@@ -190,14 +233,14 @@ impl Database {
     pub fn each_chunk(&self, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
         for ((name, columns), table) in self.tables.iter().zip(0_u64..) {
             // The key columns come first, so SQLite reads this order from an index.
-            let order: Vec<_> = (1..=*columns).map(|column| column.to_string()).collect();
+            let order: Vec<_> = (1..=columns.len()).map(|column| column.to_string()).collect();
             let select = format!("SELECT * FROM {name} ORDER BY {}", order.join(", "));
             let mut select = self.connection.prepare(&select)?;
             let (mut rows, mut chunk) = (select.query(())?, table.to_le_bytes().to_vec());
             let header = chunk.len();
             while let Some(row) = rows.next()? {
                 let start = chunk.len();
-                for column in 0..*columns {
+                for column in 0..columns.len() {
                     encode(row.get_ref(column)?, &mut chunk);
                 }
                 let row = &chunk[start..];
@@ -264,6 +307,30 @@ impl Import {
         drop(self.schema);
         commit(self.connection)
     }
+}
+
+/// Passes the delta's chunks to `each` up to its next run of old chunks, which it returns; `None`
+/// at the end of the delta.
+fn next_run(
+    delta: &mut dyn Read,
+    mut each: impl FnMut(&[u8]) -> Result<()>,
+) -> Result<Option<Range<u64>>> {
+    loop {
+        match read_array(delta)? {
+            [ROWS] => {
+                let (len, mut chunk) = (read_number(delta)?, Vec::new());
+                delta.take(len).read_to_end(&mut chunk)?;
+                each(&chunk)?;
+            }
+            [KEEP] => return Ok(Some(read_number(delta)?..read_number(delta)?)),
+            [END] => return Ok(None),
+            _ => return Err("the delta has an unknown record".into()),
+        }
+    }
+}
+
+fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 fn open_unsynced(path: &Path) -> Result<Connection> {

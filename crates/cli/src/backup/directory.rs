@@ -122,6 +122,14 @@ impl Directory {
         Ok(StagedFile { temp, path: path.into() })
     }
 
+    /// Stages a copy of the backup's file `path` that shares its blocks; `None` if the disk has no
+    /// reflinks.
+    pub fn stage_clone(&mut self, path: &str) -> Result<Option<StagedFile>> {
+        let original = File::open(self.at(path)).at_path(&self.at(path))?;
+        let (staged, file) = self.create(path)?;
+        Ok(rustix::fs::ioctl_ficlone(file, original).is_ok().then_some(staged))
+    }
+
     fn next_temp(&mut self) -> PathBuf {
         self.staged += 1;
         self.root.join(BACKUP).join(self.staged.to_string())
@@ -188,7 +196,8 @@ impl Directory {
                 copy(&old, &new)?;
             }
         }
-        // Copies, because a server that is started on either directory writes to its database.
+        // Copies, because a server that is started on either directory writes to its database. The
+        // kernel makes them reflinks where the disk has those.
         for path in [SECURED_MARKER, METADATA, FORMAT, MANIFEST] {
             if self.at(path).is_file() {
                 let new = partial.join(path);

@@ -92,6 +92,16 @@ fn delta_reproduces_any_tables_and_detects_corruption() {
         flipped[at] ^= 1;
         assert!(apply(&flipped).is_err() && apply(&delta[..at]).is_err(), "byte {at}");
     }
+    let patch = |delta: &[u8]| {
+        fs::copy(dir.path().join("old"), &result).unwrap();
+        old.patch_copy(&mut std::io::Cursor::new(delta), &result)
+    };
+    assert!(patch(&delta[..delta.len() - 1]).is_err());
+    patch(&delta).unwrap();
+    assert_eq!(Database::open(&result).unwrap().digests().unwrap(), new.digests().unwrap());
+    let [before, after] = [dir.path().join("old"), result].map(|path| fs::read(path).unwrap());
+    let changed = before.chunks(4096).zip(after.chunks(4096)).filter(|(a, b)| a != b).count();
+    assert!(changed < before.len() / 4096 / 3, "{changed} pages");
     let other = create("other", "PRAGMA user_version = 4");
     assert!(other.write_delta(&old.digests().unwrap(), &mut Vec::new()).is_err());
 }
