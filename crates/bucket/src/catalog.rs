@@ -76,7 +76,8 @@ pub enum Loss {
     Marker,
 }
 
-/// The owner, generation number and index of a pack.
+/// The owner and the number of the generation that has uploaded a pack, and the tag of its content.
+/// Earlier releases have an index in place of the tag.
 pub(crate) type PackId = [u64; 4];
 
 fn text(numbers: &[u64]) -> String {
@@ -281,7 +282,7 @@ impl Catalog {
     }
 
     /// The parts of the log that follow a generation.
-    fn log_of(&self, generation: &Generation) -> impl Iterator<Item = LogPart> {
+    pub(crate) fn log_of(&self, generation: &Generation) -> impl Iterator<Item = LogPart> {
         let (owner, range) = (generation.id().owner, generation.log);
         self.log.iter().copied().filter(move |part| {
             range.is_some_and(|it| {
@@ -327,6 +328,15 @@ impl Catalog {
 
     pub(crate) fn has_pack(&self, id: PackId) -> bool {
         self.packs.contains(&id) && !self.truncated.contains(&pack_key(&id))
+    }
+
+    /// The packs of attempts after the last generation, by their tags. A deletion follows a
+    /// generation and spares later packs, so not even one that arrives late can remove these.
+    pub(crate) fn unfinished_packs(&self, last: Option<GenerationId>) -> BTreeMap<u64, PackId> {
+        let last = last.max(self.generations.last().copied()).unwrap_or_default();
+        let after = [last.owner.term, last.owner.start, last.number, u64::MAX];
+        let packs = self.packs.iter().filter(|id| **id > after && self.has_pack(**id));
+        packs.map(|id| (id[3], *id)).collect()
     }
 
     /// Deletes the listed keys that `kept` does not need. The caller must have confirmed after the

@@ -3,8 +3,9 @@
 //! There are several only during a rotation, and after concurrent or late writes.
 
 use crate::descriptor::{Descriptor, Name, PREFIX, directory};
-use crate::{Bucket, KeyFile};
+use crate::{Bucket, KeyFile, is_unreadable};
 use dfs_core::{Code, Result};
+use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
 use std::future::ready;
 
@@ -133,12 +134,15 @@ async fn read_entries(bucket: &Bucket, known: Option<u64>) -> Result<Vec<Entry>>
     if listed.is_empty() && known.is_none() {
         return Err(bucket.invalid(LOST_DESCRIPTOR));
     }
-    let mut entries = Vec::new();
-    for (name, key) in listed {
-        let value = Descriptor::open(&key, bucket.get(&key, None).await?);
-        entries.push(Entry { value: value.map_err(|why| bucket.corrupt(&key, why)), name, key });
-    }
-    Ok(entries)
+    // Concurrently, because only the success of another read shows that one is unreadable.
+    let read = |(name, key): (Name, String)| async move {
+        let value = match bucket.get(&key, None).await {
+            Err(error) if is_unreadable(&error) => Err(error),
+            value => Descriptor::open(&key, value?).map_err(|why| bucket.corrupt(&key, why)),
+        };
+        Ok(Entry { key, name, value })
+    };
+    try_join_all(listed.into_iter().map(read)).await
 }
 
 /// A creation that lost a race or timed out leaves the descriptor of a volume without data.

@@ -2,9 +2,11 @@
 //!
 //! The rows decide where a pack ends, so a change affects only the packs next to it. A generation
 //! shares the other packs with the previous one, and needs no other generation to be restored.
+//! The name of a pack has a tag of its content, so a listing shows what an interrupted attempt has
+//! uploaded already.
 
-use crate::catalog::{PackId, pack_key};
-use crate::{Catalog, GenerationId, Owner, Volume};
+use crate::catalog::{PackId, marker_key, pack_key};
+use crate::{CONCURRENCY, Catalog, GenerationId, LogPart, Owner, Volume, is_damaged};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
@@ -18,12 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
-/// A pack has at least `PACK_MIN` bytes, and on average `PACK_SPREAD` more.
-const PACK_MIN: usize = 1 << 20;
-const PACK_SPREAD: usize = 3 << 20;
-const PACK_MAX: usize = 16 << 20;
-/// Packs in flight.
-const WINDOW: usize = 4;
+/// The limits of the mean size of a pack. A change costs the upload of a pack, but each pack costs
+/// requests, so the size grows with the database, which has about `PACKS_WANTED` packs.
+const PACK_BYTES_MIN: u64 = 64 << 10;
+const PACK_BYTES_MAX: u64 = 4 << 20;
+const PACKS_WANTED: u64 = 4096;
+/// This many consecutive samples cover all values: a week, with one per hour.
+const SAMPLE_ROUNDS: usize = 7 * 24;
+/// The fewest values in a sample.
+const SAMPLE_MIN: usize = 16;
 
 /// The segments of the log that belong to a generation of a running server.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -87,6 +92,9 @@ pub struct Generation {
     /// data is deleted, so a manifest that arrives later does not count.
     #[prost(message, repeated, tag = "12")]
     pub abandoned: Vec<Owner>,
+    /// The mean size of its packs; 0 in earlier releases.
+    #[prost(uint64, tag = "13")]
+    pack_bytes: u64,
 }
 
 impl Generation {
@@ -116,10 +124,35 @@ impl Generation {
 
     /// Creates the database file `to`. Blocks on the disk, and does not sync the file.
     pub async fn download(&self, volume: &Volume, to: &Path) -> Result<()> {
+        self.download_with(volume, to, None).await
+    }
+
+    /// Like [`download`](Generation::download), and keeps the decrypted packs in the private
+    /// directory `cache`, so that a later attempt downloads only the others.
+    pub async fn download_with(
+        &self,
+        volume: &Volume,
+        to: &Path,
+        cache: Option<&Path>,
+    ) -> Result<()> {
         let failed = |error| database_error(to, error);
         let import = Import::begin(&self.schema, to).map_err(failed)?;
-        read_packs(volume, &self.rows, |chunk| import.insert(chunk).map_err(failed)).await?;
+        read_packs(volume, &self.rows, cache, |chunk| import.insert(chunk).map_err(failed)).await?;
         import.finish().map_err(failed)
+    }
+
+    /// Reads the manifest, the end marker and a sample of the packs and of the log. Fails with the
+    /// error of the first one that [is damaged](is_damaged). Each `round` has the next sample.
+    pub async fn verify_sample(
+        &self,
+        volume: &Volume,
+        catalog: &Catalog,
+        round: u64,
+    ) -> Result<()> {
+        let packs = self.packs().map(|pack| pack_key(&pack.id));
+        let mut keys = sample(packs.chain(catalog.log_of(self).map(LogPart::key)).collect(), round);
+        keys.extend([self.id().key(), marker_key(self.id().owner)]);
+        read_all(volume, keys).await
     }
 
     /// Removes the objects that these generations of a backup refer to from `objects`.
@@ -135,7 +168,28 @@ impl Generation {
             objects.remove(&object.ok_or_else(|| malformed("invalid object name"))?);
             Ok(())
         };
-        read_packs(volume, &Vec::from_iter(packs.into_values()), remove).await
+        read_packs(volume, &Vec::from_iter(packs.into_values()), None, remove).await
+    }
+}
+
+/// The items that follow those of the previous round.
+fn sample<T>(mut items: Vec<T>, round: u64) -> Vec<T> {
+    let len = items.len().div_ceil(SAMPLE_ROUNDS).max(SAMPLE_MIN);
+    let first = round.wrapping_mul(len as u64).checked_rem(items.len() as u64).unwrap_or(0);
+    items.rotate_left(first as usize);
+    items.truncate(len);
+    items
+}
+
+async fn read_all(volume: &Volume, keys: Vec<String>) -> Result<()> {
+    let read = |key: String| async move { volume.get(&key).await.map(drop) };
+    stream::iter(keys).map(read).buffer_unordered(CONCURRENCY).try_collect().await
+}
+
+async fn is_intact(volume: &Volume, pack: &Pack) -> Result<bool> {
+    match read_pack(volume, pack).await {
+        Err(error) if is_damaged(&error) => Ok(false),
+        content => content.map(|_| true),
     }
 }
 
@@ -145,13 +199,27 @@ async fn read_pack(volume: &Volume, pack: &Pack) -> Result<Bytes> {
     Some(content).filter(|_| is_intact).ok_or_else(|| malformed("a pack has another digest"))
 }
 
+async fn read_cached_pack(volume: &Volume, pack: &Pack, cache: Option<&Path>) -> Result<Bytes> {
+    let Some(cache) = cache else { return read_pack(volume, pack).await };
+    let path = cache.join(String::from_iter(pack.digest.iter().map(|byte| format!("{byte:02x}"))));
+    match std::fs::read(&path) {
+        Ok(content) if digest(&SHA256, &content).as_ref() == pack.digest => Ok(content.into()),
+        _ => read_pack(volume, pack).await.inspect(|content| {
+            // A file that is missing or incomplete only costs another download.
+            let _ = std::fs::write(&path, content);
+        }),
+    }
+}
+
 /// Calls `each` for the records of these packs.
 async fn read_packs(
     volume: &Volume,
     packs: &[Pack],
+    cache: Option<&Path>,
     mut each: impl FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
-    let mut packs = stream::iter(packs).map(|pack| read_pack(volume, pack)).buffered(WINDOW);
+    let mut packs =
+        stream::iter(packs).map(|pack| read_cached_pack(volume, pack, cache)).buffered(CONCURRENCY);
     while let Some(pack) = packs.try_next().await? {
         let mut rest = &pack[..];
         while let Some((len, after)) = rest.split_first_chunk() {
@@ -164,26 +232,42 @@ async fn read_packs(
     Ok(())
 }
 
+/// The mean size of the packs of a database. Another size shares no pack with the `previous`
+/// generation, so that is kept until it is off by a factor of four.
+fn pack_bytes(database_bytes: u64, previous: u64) -> u64 {
+    let best = 1 << (database_bytes / PACKS_WANTED).clamp(PACK_BYTES_MIN, PACK_BYTES_MAX).ilog2();
+    if (best / 2..=best * 2).contains(&previous) { previous } else { best }
+}
+
 /// Collects records, each after its length, into packs.
-#[derive(Default)]
-struct Packer(Vec<u8>);
+struct Packer {
+    content: Vec<u8>,
+    mean_bytes: usize,
+}
 
 /// The content of a pack, and its digest.
 type Packed = (Bytes, Vec<u8>);
 
 impl Packer {
+    fn new(mean_bytes: u64) -> Packer {
+        Packer { content: Vec::new(), mean_bytes: mean_bytes.max(PACK_BYTES_MIN) as usize }
+    }
+
     /// Returns the pack if it ends with this record.
     fn add(&mut self, record: &[u8]) -> Option<Packed> {
-        self.0.extend((record.len() as u32).to_le_bytes());
-        self.0.extend_from_slice(record);
+        self.content.extend((record.len() as u32).to_le_bytes());
+        self.content.extend_from_slice(record);
+        let (min, max) = (self.mean_bytes / 4, self.mean_bytes * 4);
+        let spread = self.mean_bytes - min;
         // Records end where the low bits of their checksum are small, so these are not used.
-        let is_boundary = crc32c::crc32c(record).swap_bytes() as usize % PACK_SPREAD < record.len();
-        let ends = self.0.len() >= if is_boundary { PACK_MIN } else { PACK_MAX };
+        let is_boundary = crc32c::crc32c(record).swap_bytes() as usize % spread < record.len();
+        let ends = self.content.len() >= if is_boundary { min } else { max };
         if ends { self.finish() } else { None }
     }
 
     fn finish(&mut self) -> Option<Packed> {
-        let content = Some(std::mem::take(&mut self.0)).filter(|content| !content.is_empty())?;
+        let content =
+            Some(std::mem::take(&mut self.content)).filter(|content| !content.is_empty())?;
         let digest = digest(&SHA256, &content).as_ref().to_vec();
         Some((content.into(), digest))
     }
@@ -196,6 +280,10 @@ pub struct GenerationWriter<'a> {
     known: BTreeMap<Vec<u8>, Pack>,
     /// Those that are missing or corrupt. Uploading one again also repairs the earlier generations.
     corrupt: BTreeMap<Vec<u8>, Pack>,
+    /// The packs of interrupted attempts, by their tags.
+    unfinished: BTreeMap<u64, PackId>,
+    /// Whether one of those is read before it is shared.
+    verifies: bool,
     /// The manifest so far. The caller completes and writes it.
     pub generation: Generation,
     /// Bytes of all packs, before compression.
@@ -205,7 +293,8 @@ pub struct GenerationWriter<'a> {
 }
 
 impl<'a> GenerationWriter<'a> {
-    /// Begins a generation that shares those packs of `previous` that the catalog lists.
+    /// Begins a generation that shares those packs of `previous` that the catalog lists, and those
+    /// of later attempts.
     pub fn new(
         volume: &'a Volume,
         id: GenerationId,
@@ -218,22 +307,43 @@ impl<'a> GenerationWriter<'a> {
         let packs = previous.into_iter().flat_map(Generation::packs);
         let (known, corrupt) =
             packs.map(|pack| (pack.digest.clone(), pack.clone())).partition(exists);
-        let generation = Generation { id: id.to_string(), ..Generation::default() };
-        GenerationWriter { volume, known, corrupt, generation, all_bytes: 0, new_bytes: 0 }
+        let pack_bytes = previous.map_or(0, |previous| previous.pack_bytes);
+        GenerationWriter {
+            volume,
+            known,
+            corrupt,
+            unfinished: catalog.unfinished_packs(previous.map(Generation::id)),
+            verifies: false,
+            generation: Generation { id: id.to_string(), pack_bytes, ..Generation::default() },
+            all_bytes: 0,
+            new_bytes: 0,
+        }
     }
 
-    /// Reads the packs that could be shared, and returns how many are corrupt.
+    /// Reads the packs that could be shared, and returns how many are corrupt or unreadable.
     pub async fn verify_shared(&mut self) -> Result<u64> {
-        for (digest, pack) in std::mem::take(&mut self.known) {
-            match read_pack(self.volume, &pack).await {
-                Ok(_) => self.known.insert(digest, pack),
-                Err(error) if matches!(error.code, Code::BadChecksum | Code::NotFound) => {
-                    self.corrupt.insert(digest, pack)
-                }
-                Err(error) => return Err(error),
-            };
+        let (volume, packs) = (self.volume, Vec::from_iter(self.known.values().cloned()));
+        let check = |pack: Pack| async move {
+            is_intact(volume, &pack).await.map(|is_intact| (!is_intact).then_some(pack))
+        };
+        let mut checks = stream::iter(packs).map(check).buffer_unordered(CONCURRENCY);
+        while let Some(checked) = checks.try_next().await? {
+            let Some(corrupt) = checked else { continue };
+            self.known.remove(&corrupt.digest);
+            self.corrupt.insert(corrupt.digest.clone(), corrupt);
         }
+        self.verifies = true;
         Ok(self.corrupt_packs())
+    }
+
+    /// Reads a sample of the packs that could be shared, and all if one of those is damaged. Each
+    /// `round` has the next sample.
+    pub async fn verify_sample(&mut self, round: u64) -> Result<()> {
+        let keys = self.known.values().map(|pack| pack_key(&pack.id)).collect();
+        match read_all(self.volume, sample(keys, round)).await {
+            Err(error) if is_damaged(&error) => self.verify_shared().await.map(drop),
+            read => read,
+        }
     }
 
     /// The number of corrupt packs of the previous generation that were not uploaded again.
@@ -243,17 +353,19 @@ impl<'a> GenerationWriter<'a> {
 
     /// Adds the rows of a database file that does not change.
     pub async fn add_database(&mut self, path: &Path) -> Result<()> {
-        let path = path.to_path_buf();
+        let file = path.metadata().map_err(|error| database_error(path, error.into()))?;
+        self.generation.pack_bytes = pack_bytes(file.len(), self.generation.pack_bytes);
+        let (path, packer) = (path.to_path_buf(), Packer::new(self.generation.pack_bytes));
         if let Threads::One(_) = self.volume.threads {
             // The simulator has no other thread.
             let mut packs = Vec::new();
-            self.generation.schema = export(path, |pack| packs.push(pack), || false)?;
+            self.generation.schema = export(path, packer, |pack| packs.push(pack), || false)?;
             self.generation.rows = self.upload(stream::iter(packs)).await?;
             return Ok(());
         }
         let (sender, mut packs) = mpsc::channel(1);
         let reader = dfs_threads::spawn_blocking(move || {
-            export(path, |pack| drop(sender.blocking_send(pack)), || sender.is_closed())
+            export(path, packer, |pack| drop(sender.blocking_send(pack)), || sender.is_closed())
         });
         self.generation.rows = self.upload(stream::poll_fn(move |cx| packs.poll_recv(cx))).await?;
         let interrupted = |_| FsError::new(Code::Io, "the metadata read was interrupted");
@@ -263,7 +375,7 @@ impl<'a> GenerationWriter<'a> {
 
     /// Adds the names of the objects of a backup.
     pub async fn add_objects(&mut self, objects: &BTreeSet<ObjectName>) -> Result<()> {
-        let mut packer = Packer::default();
+        let mut packer = Packer::new(self.generation.pack_bytes);
         let packs = objects.iter().map(Some).chain([None]).filter_map(|object| match object {
             Some(object) => packer.add(name::text(*object).as_bytes()),
             None => packer.finish(),
@@ -274,32 +386,41 @@ impl<'a> GenerationWriter<'a> {
 
     async fn upload(&mut self, packs: impl stream::Stream<Item = Packed>) -> Result<Vec<Pack>> {
         let GenerationId { owner: Owner { term, start }, number, .. } = self.generation.id();
-        let (volume, mut index) = (self.volume, self.generation.packs().count() as u64);
-        let uploads = packs.map(|(content, digest): Packed| {
+        let (volume, verifies) = (self.volume, self.verifies);
+        let uploads = packs.enumerate().map(|(index, (content, digest)): (usize, Packed)| {
+            let (tag, len) = (volume.keys.tag(&digest), content.len() as u64);
+            self.all_bytes += len;
             let known = self.known.get(&digest).cloned();
-            self.all_bytes += content.len() as u64;
-            self.new_bytes += if known.is_none() { content.len() as u64 } else { 0 };
-            index += 1;
             let repaired = self.corrupt.remove(&digest).map(|pack| pack.id);
-            let id = repaired.unwrap_or_else(|| vec![term, start, number, index]);
+            let unfinished = self.unfinished.get(&tag).filter(|_| repaired.is_none());
+            let unfinished = unfinished.map(|id| Pack { id: id.to_vec(), digest: digest.clone() });
+            let id = repaired.unwrap_or_else(|| vec![term, start, number, tag]);
             async move {
-                match known {
-                    Some(pack) => Ok(pack),
-                    None => volume.put(&pack_key(&id), content).await.map(|_| Pack { id, digest }),
-                }
+                let (pack, uploaded) = match (known, unfinished) {
+                    (Some(pack), _) => (pack, 0),
+                    (_, Some(pack)) if !verifies || is_intact(volume, &pack).await? => (pack, 0),
+                    _ => {
+                        volume.put(&pack_key(&id), content).await?;
+                        (Pack { id, digest }, len)
+                    }
+                };
+                Ok::<_, FsError>((index, (pack, uploaded)))
             }
         });
-        uploads.buffered(WINDOW).try_collect().await
+        // Unordered, so that the shared packs between two uploads do not fill the buffer.
+        let done: BTreeMap<_, _> = uploads.buffer_unordered(CONCURRENCY).try_collect().await?;
+        self.new_bytes += done.values().map(|(_, uploaded)| uploaded).sum::<u64>();
+        Ok(done.into_values().map(|(pack, _)| pack).collect())
     }
 }
 
 /// Calls `each` for the packs of a database, and returns its schema.
 fn export(
     path: PathBuf,
+    mut packer: Packer,
     mut each: impl FnMut(Packed),
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Vec<u8>> {
-    let mut packer = Packer::default();
     let exported = Database::open(&path).and_then(|database| {
         database.each_chunk(|chunk| {
             packer.add(chunk).map(&mut each);
@@ -318,4 +439,21 @@ fn database_error(path: &Path, error: delta::Error) -> FsError {
 fn malformed(why: impl ToString) -> FsError {
     let text = format!("the metadata in the bucket is malformed: {}", why.to_string());
     FsError::new(Code::BadChecksum, text)
+}
+
+#[test]
+fn samples_cover_every_value_within_a_week() {
+    for (len, first) in [(0, 0), (5, 3), (17, 1), (10_000, 500_000)] {
+        let rounds = first..first + SAMPLE_ROUNDS as u64;
+        let read = rounds.flat_map(|round| sample(Vec::from_iter(0..len), round));
+        assert_eq!(BTreeSet::from_iter(read).len(), len);
+    }
+}
+
+#[test]
+fn size_of_packs_does_not_alternate() {
+    assert_eq!([0, 1 << 30, u64::MAX].map(|it| pack_bytes(it, 0)), [64 << 10, 256 << 10, 4 << 20]);
+    assert_eq!(pack_bytes((1 << 30) - 1, 256 << 10), 256 << 10);
+    assert_eq!(pack_bytes((1 << 30) - 1, 64 << 10), 64 << 10);
+    assert_eq!(pack_bytes(1 << 30, 64 << 10), 256 << 10);
 }

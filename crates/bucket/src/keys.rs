@@ -119,6 +119,12 @@ impl Keys {
         self.0.last().map_or(0, |(id, _)| *id)
     }
 
+    /// Identifies a content by its digest. With encryption, it reveals nothing about the content.
+    pub(crate) fn tag(&self, digest: &[u8]) -> u64 {
+        let key = hmac::Key::new(hmac::HMAC_SHA512, self.get(self.current()).unwrap_or_default());
+        hmac::sign(&key, &[b"dfs pack 1", digest].concat()).as_ref().get_u64_le()
+    }
+
     pub(crate) fn get(&self, id: u32) -> Option<&[u8]> {
         self.0.iter().find(|(found, _)| *found == id).map(|(_, key)| &key[..])
     }

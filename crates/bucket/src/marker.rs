@@ -1,8 +1,8 @@
 //! End markers. A listing shows a gap in the metadata, but not the loss of its newest part.
 
 use crate::catalog::marker_key;
-use crate::{GenerationId, Owner, Volume};
-use dfs_core::{Code, Result};
+use crate::{GenerationId, Owner, Volume, is_damaged};
+use dfs_core::Result;
 use prost::Message;
 
 /// What an owner has written. It follows the keys that it names, so a write that arrives late or
@@ -26,10 +26,10 @@ impl EndMarker {
         volume.put(&marker_key(owner), self.encode_to_vec().into()).await.map(drop)
     }
 
-    /// `None` if it is missing or corrupt.
+    /// `None` if it is missing, corrupt or unreadable.
     pub(crate) async fn read(volume: &Volume, owner: Owner) -> Result<Option<EndMarker>> {
         match volume.get(&marker_key(owner)).await {
-            Err(error) if matches!(error.code, Code::NotFound | Code::BadChecksum) => Ok(None),
+            Err(error) if is_damaged(&error) => Ok(None),
             value => Ok(EndMarker::decode(value?).ok()),
         }
     }

@@ -1,4 +1,5 @@
 mod descriptors;
+mod generations;
 
 use crate::keys::Keys;
 use crate::memory::{Fate, Memory};
