@@ -4,26 +4,36 @@
 //! all from before the snapshot until after it gives a state that the server has had.
 
 use super::{DESCRIPTORS_REPAIRED, Mirror, binding};
-use dfs_bucket::{Catalog, Generation, GenerationId, GenerationWriter, LogRange, Owner, Repair};
+use crate::timers::timers;
+use dfs_bucket::{
+    Catalog, Generation, GenerationId, GenerationWriter, LogRange, Owner, Repair, is_damaged,
+};
 use dfs_core::{Code, FsError, Result};
 
 impl Mirror {
-    /// Sends a base, and deletes the earlier ones. With `verify`, it reads the packs that it shares
-    /// with the previous one, and returns how many of those were corrupt.
+    /// Sends a base, and deletes the earlier ones. With `verify`, it reads all packs that it shares
+    /// with the previous one instead of a sample, and returns how many of those were corrupt.
     pub(crate) async fn send_base(&self, verify: bool) -> Result<u64> {
         let (mut begun, owner) = (self.bases.lock().await, self.claim()?.owner);
         let catalog = Catalog::read(&self.volume).await?;
         self.check_earlier_owners(&catalog, owner).await?;
         let last = self.last_base.lock().clone();
         let previous = match (last, catalog.generations.last()) {
-            (None, Some(id)) => self.readable_generation(*id).await?,
+            // An attempt may have failed after its manifest.
+            (last, Some(id)) if last.as_ref().is_none_or(|last| last.id() < *id) => {
+                self.readable_generation(*id).await?.or(last)
+            }
             (last, _) => last,
         };
         *begun += 1;
         let time_s = self.server.clock.wall().seconds.try_into().unwrap_or(0);
         let id = GenerationId { owner, number: *begun, time_s };
         let mut writer = GenerationWriter::new(&self.volume, id, &catalog, previous.as_ref());
-        let corrupt = if verify { writer.verify_shared().await? } else { 0 };
+        let has_found_damage = self.progress.lock().has_found_damage;
+        let corrupt = match verify || has_found_damage {
+            true => writer.verify_shared().await?,
+            false => writer.verify_sample(self.sample_round()).await.map(|()| 0)?,
+        };
         let (stream, first) = {
             let mut log = self.log.lock().await;
             (log.segments_since_base, log.bytes_since_base) = (0, 0);
@@ -46,14 +56,20 @@ impl Mirror {
         log.marker.write(&self.volume, owner).await?;
         *self.last_base.lock() = Some(generation.clone());
         (log.base_bytes, self.progress.lock().without_base) = (all_bytes, None);
+        self.progress.lock().has_found_damage = false;
         drop(log);
         tracing::info!(all_bytes, new_bytes, "the metadata was copied to the bucket");
-        self.prune(owner, &generation).await.map(|()| corrupt)
+        self.prune_after_base(&generation).await.map(|()| corrupt)
+    }
+
+    /// Follows the clock, so that a server with frequent restarts also reads every pack in turn.
+    fn sample_round(&self) -> u64 {
+        self.server.clock.wall().seconds.unsigned_abs() / timers().audit().as_secs().max(1)
     }
 
     async fn readable_generation(&self, id: GenerationId) -> Result<Option<Generation>> {
         match Generation::read(&self.volume, id).await {
-            Err(error) if matches!(error.code, Code::NotFound | Code::BadChecksum) => Ok(None),
+            Err(error) if is_damaged(&error) => Ok(None),
             generation => generation.map(Some),
         }
     }
@@ -83,7 +99,7 @@ impl Mirror {
 
     /// Suspends deletion if an earlier owner has sent changes that this metadata lacks. An owner
     /// sends one more segment before it notices that the bucket was claimed.
-    async fn check_earlier_owners(&self, catalog: &Catalog, own: Owner) -> Result<()> {
+    pub(super) async fn check_earlier_owners(&self, catalog: &Catalog, own: Owner) -> Result<()> {
         let history = &self.server.history;
         let accepted = history.accepted_start()?;
         let owners = catalog.restorable_checkpoints().filter(|(owner, _)| *owner <= own);
@@ -97,21 +113,6 @@ impl Mirror {
             }
         }
         Ok(())
-    }
-
-    /// After a rollback, the earlier generations may hold the newer metadata, and stay.
-    async fn prune(&self, owner: Owner, kept: &Generation) -> Result<()> {
-        let catalog = Catalog::read(&self.volume).await?;
-        self.confirm_owner().await?;
-        if !is_complete(&catalog, kept) {
-            self.lose_base();
-            fail!(Io, "the bucket does not list the metadata that was just written to it");
-        }
-        self.check_earlier_owners(&catalog, owner).await?;
-        if self.server.history.is_deletion_suspended() {
-            return Ok(());
-        }
-        catalog.prune(&self.volume, owner, std::slice::from_ref(kept)).await
     }
 
     /// A descriptor that cannot be repaired is a failure of the mirror, because a restore needs it.
@@ -163,6 +164,24 @@ impl Mirror {
         Ok(())
     }
 
+    /// Reads a sample of the last base and its log, and has them replaced if a value is damaged.
+    pub(super) async fn verify_sample(&self) -> Result<()> {
+        // Meanwhile, no other base of this server deletes this one.
+        let _bases = self.bases.lock().await;
+        let Some(generation) = self.restorable_base() else { return Ok(()) };
+        let catalog = Catalog::read(&self.volume).await?;
+        match generation.verify_sample(&self.volume, &catalog, self.sample_round()).await {
+            Err(error) if is_damaged(&error) => {
+                self.confirm_owner().await?;
+                tracing::error!(%error, "the metadata in the bucket is damaged and is copied again");
+                self.progress.lock().has_found_damage = true;
+                self.lose_base();
+                Ok(())
+            }
+            verified => verified,
+        }
+    }
+
     /// The base that a restore should find, with all segments that were sent.
     fn restorable_base(&self) -> Option<Generation> {
         self.require_base().ok()?;
@@ -173,6 +192,6 @@ impl Mirror {
     }
 }
 
-fn is_complete(catalog: &Catalog, generation: &Generation) -> bool {
+pub(super) fn is_complete(catalog: &Catalog, generation: &Generation) -> bool {
     catalog.has(generation) && catalog.segments(generation).1.is_none()
 }

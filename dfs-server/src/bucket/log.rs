@@ -3,19 +3,23 @@
 use super::Mirror;
 use crate::storage::metadata::{self, Batch};
 use bytes::Bytes;
-use dfs_bucket::{EndMarker, LogPart};
+use dfs_bucket::{CONCURRENCY, EndMarker, LogPart};
 use dfs_core::{Code, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Most bytes in one request. A segment that has just become full fits into one.
-const PART_BYTES: usize = 24 << 20;
-/// Parts in flight.
-const WINDOW: usize = 4;
+/// Most bytes in one request, which a failure can cost.
+const PART_BYTES: usize = 4 << 20;
 /// A new base is sent after this many segments, which a restore must read one by one.
 const SEGMENTS_MAX: u64 = 1000;
 /// The same after more bytes than the base has, but at least this many.
 const BYTES_MIN: u64 = 256 << 20;
+/// The next start must upload the changes in the log again, as packs, before it can protect new
+/// ones. A pause in the changes is therefore used for a base once the log has this fraction of the
+/// size of the last one, and at least these bytes.
+const IDLE_DIVISOR: u64 = 16;
+const IDLE_BYTES_MIN: u64 = 4 << 20;
 
 /// The position of the log.
 #[derive(Default)]
@@ -25,12 +29,21 @@ pub(super) struct Log {
     pub(super) next: u64,
     /// The segment before it, with its checkpoint, until it is in the bucket.
     unsent: Option<(Arc<Batch>, u64)>,
+    /// The parts of that segment that are in the bucket.
+    sent_parts: BTreeSet<usize>,
     /// The growth of the log since the last base began.
     pub(super) segments_since_base: u64,
     pub(super) bytes_since_base: u64,
     /// The size of that base.
     pub(super) base_bytes: u64,
     pub(super) marker: EndMarker,
+}
+
+impl Log {
+    /// Whether an idle server should replace the log with a base.
+    pub(super) fn is_long(&self) -> bool {
+        self.bytes_since_base > (self.base_bytes / IDLE_DIVISOR).max(IDLE_BYTES_MIN)
+    }
 }
 
 impl Mirror {
@@ -62,6 +75,7 @@ impl Mirror {
         }
         self.progress.lock().unsent = changes.since;
         log.unsent = Some((Arc::new(changes.rows), seq));
+        log.sent_parts.clear();
         log.next += 1;
         self.send_segment(&mut log).await?;
         // Afterwards, so that every later owner finds this segment.
@@ -74,13 +88,18 @@ impl Mirror {
         let bytes = Bytes::from(self.server.blocking(move |_| Ok(metadata::pack(&rows))).await?);
         let (owner, parts) = (self.claim()?.owner, bytes.len().div_ceil(PART_BYTES).max(1));
         let (stream, segment) = (log.stream, log.next - 1);
-        let send = |part: usize| {
-            let content = bytes.slice(part * PART_BYTES..bytes.len().min((part + 1) * PART_BYTES));
+        let send = |index: usize| {
+            let content =
+                bytes.slice(index * PART_BYTES..bytes.len().min((index + 1) * PART_BYTES));
             let part =
-                LogPart { owner, stream, segment, part: part as u64, parts: parts as u64, seq };
-            async move { self.volume.put(&part.key(), content).await.map(drop) }
+                LogPart { owner, stream, segment, part: index as u64, parts: parts as u64, seq };
+            async move { self.volume.put(&part.key(), content).await.map(|_| index) }
         };
-        stream::iter(0..parts).map(send).buffered(WINDOW).try_collect::<()>().await?;
+        let missing = Vec::from_iter((0..parts).filter(|index| !log.sent_parts.contains(index)));
+        let mut uploads = stream::iter(missing).map(send).buffer_unordered(CONCURRENCY);
+        while let Some(index) = uploads.try_next().await? {
+            log.sent_parts.insert(index);
+        }
         (log.marker.segments, log.marker.seq) = (log.next, seq);
         log.marker.write(&self.volume, owner).await?;
         (log.unsent, self.progress.lock().unsent) = (None, None);

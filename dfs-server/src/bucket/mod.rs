@@ -2,16 +2,19 @@
 //!
 //! `binding` decides at the start whether the metadata belongs to the bucket, and whether this
 //! server owns it. The [`Mirror`] of an owner copies the metadata to the bucket: `log` sends the
-//! changes, `base` sends complete copies, and `schedule` decides when.
+//! changes, `base` sends complete copies, `prune` deletes the earlier ones, and `schedule` decides
+//! when.
 
 mod base;
 pub mod binding;
 mod log;
+mod prune;
 mod schedule;
 
 use crate::nameserver::NameServer;
 use crate::storage::objects::BucketObjects;
 use dfs_bucket::{Claim, Generation, Owner, Volume};
+use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
@@ -37,6 +40,7 @@ pub struct Mirror {
     last_base: Mutex<Option<Generation>>,
     progress: Mutex<Progress>,
     base_wanted: Notify,
+    pruning_wanted: Notify,
     listing_wanted: Notify,
 }
 
@@ -49,6 +53,10 @@ struct Progress {
     unsent: Option<Instant>,
     /// The stream and number of the last segment that was sent.
     sent: (u64, u64),
+    /// The objects whose deletion was last prepared, and the segment that did so.
+    prepared: (Vec<ObjectName>, (u64, u64)),
+    /// Whether the next base must read all packs that it shares, because a value was damaged.
+    has_found_damage: bool,
     has_repaired_descriptors: bool,
     /// The errors of the tasks that are failing.
     failures: std::collections::BTreeMap<&'static str, FsError>,
@@ -71,6 +79,7 @@ impl Mirror {
             last_base: Default::default(),
             progress: Mutex::new(Progress { without_base, ..Progress::default() }),
             base_wanted: Notify::new(),
+            pruning_wanted: Notify::new(),
             listing_wanted: Notify::new(),
         })
     }
@@ -122,12 +131,23 @@ impl Mirror {
 
     /// Must succeed before objects are deleted: the metadata in the bucket then has every commit
     /// that dropped a reference, and this server is still the owner.
-    pub(crate) async fn prepare_deletion(&self) -> Result<()> {
+    pub(crate) async fn prepare_deletion(&self, names: &[ObjectName]) -> Result<()> {
         self.require_base()?;
-        if !planted(Fault::BucketDeletesEarly) {
-            self.send_changes().await?;
+        if self.is_prepared(names).await {
+            // A bucket that refuses deletions must not get another segment with each attempt.
+            self.confirm_owner().await?;
+        } else if !planted(Fault::BucketDeletesEarly) {
+            let sent = self.send_changes().await?;
+            self.progress.lock().prepared = (names.to_vec(), sent);
         }
         self.require_base()
+    }
+
+    /// Whether the last segment is the one that has prepared the deletion of these objects.
+    async fn is_prepared(&self, names: &[ObjectName]) -> bool {
+        let log = self.log.lock().await;
+        let (prepared, (stream, segment)) = &self.progress.lock().prepared;
+        prepared == names && (*stream, segment + 1) == (log.stream, log.next)
     }
 
     /// Fails unless the bucket has a copy of the metadata that can be restored.

@@ -1,7 +1,8 @@
-//! The background tasks of the mirror. Once per hour, an idle server sends a segment and lists the
-//! metadata. Once per day, it lists the objects.
+//! The background tasks of the mirror. Once per hour, an idle server sends a segment, lists the
+//! metadata and reads a sample of it. Once per day, it lists the objects.
 
 use super::Mirror;
+use super::prune::PRUNING;
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::number_names::BUCKET_FILLED;
 use crate::timers::timers;
@@ -9,9 +10,10 @@ use dfs_core::collect::Usage;
 use dfs_core::{Code, Result};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-/// The pauses after a failure. A failed base has cost a scan of the metadata, so its pause grows.
+/// The pauses after a failure. That of a base or a pruning grows, because an attempt costs a scan
+/// or a listing of the metadata.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 /// A stopping server waits this long for its last changes to be sent, and again for objects that
@@ -34,6 +36,7 @@ impl Mirror {
                 self.until_done("base", || async { self.send_base(false).await.map(drop) }).await;
                 while timeout(timers().audit(), self.base_wanted.notified()).await.is_err() {
                     self.until_done("check", || self.check_base()).await;
+                    self.until_done("check", || self.verify_sample()).await;
                 }
             }
         };
@@ -43,7 +46,13 @@ impl Mirror {
                 self.until_done("log", || self.send_and_trim()).await;
             }
         };
-        tokio::join!(Box::pin(listings), Box::pin(bases), Box::pin(segments));
+        let prunings = async {
+            while self.claim().is_ok() {
+                self.pruning_wanted.notified().await;
+                self.until_done(PRUNING, || self.prune_again()).await;
+            }
+        };
+        tokio::join!(Box::pin(listings), Box::pin(bases), Box::pin(segments), Box::pin(prunings));
     }
 
     /// Sends the last changes of a server that stops, and the objects that only its disk has. Fails
@@ -52,6 +61,7 @@ impl Mirror {
         if self.claim.is_none() {
             return Ok(());
         }
+        let began = Instant::now();
         let send = async {
             within(FINISH_WAIT, "copying the metadata", self.send_last_changes()).await?;
             within(LISTING_WAIT, "listing the objects", self.objects.list(true)).await?;
@@ -59,10 +69,24 @@ impl Mirror {
         };
         let cause = match Box::pin(send).await {
             Err(error) => error.message,
-            Ok(()) if self.objects.local_only().objects == 0 => return Ok(()),
+            Ok(()) if self.objects.local_only().objects == 0 => {
+                // The bucket has everything, and the next start continues an unfinished base.
+                let _ = timeout_at(began + FINISH_WAIT, Box::pin(self.replace_long_log())).await;
+                return Ok(());
+            }
             Ok(()) => "some objects could not be uploaded".into(),
         };
         fail!(Unavailable, "keep the data directory, because the bucket may lack changes: {cause}")
+    }
+
+    /// Spares the next start the upload of the log as packs, during which it protects no change.
+    async fn replace_long_log(&self) -> Result<()> {
+        // A base may be in progress.
+        drop(self.bases.lock().await);
+        match self.should_replace_log().await {
+            true => self.send_base(false).await.map(drop),
+            false => Ok(()),
+        }
     }
 
     async fn send_last_changes(&self) -> Result<()> {
@@ -88,13 +112,16 @@ impl Mirror {
             tracing::warn!(task, %error, "an update of the bucket failed and will be repeated");
             self.progress.lock().failures.insert(task, error);
             sleep(pause).await;
-            pause = if task == "base" { PAUSE_MAX.min(pause * 2) } else { PAUSE };
+            pause =
+                if ["base", PRUNING].contains(&task) { PAUSE_MAX.min(pause * 2) } else { PAUSE };
         }
         self.progress.lock().failures.remove(task);
     }
 
     async fn wait_for_changes(&self) {
         let (changes, latest) = (&self.server.activity.changes, Instant::now() + timers().audit());
+        let idle_time = timers().bucket_delay() / 10;
+        let mut idle_at = Some(Instant::now() + idle_time);
         while !changes.is_full() {
             // Another caller may have failed to send a segment.
             let since = self.progress.lock().unsent.or(changes.since());
@@ -102,12 +129,28 @@ impl Mirror {
             if Instant::now() >= due {
                 return;
             }
+            if since.is_some() {
+                idle_at = Some(due + idle_time);
+            } else if idle_at.take_if(|at| Instant::now() >= *at).is_some()
+                && self.should_replace_log().await
+            {
+                self.base_wanted.notify_one();
+            }
             tokio::select! {
                 biased;
                 () = changes.wait() => {}
-                () = sleep_until(due) => {}
+                () = sleep_until(idle_at.map_or(due, |at| at.min(due))) => {}
             }
         }
+    }
+
+    /// Whether the log is long, and the snapshot for a base would not need the space of other data.
+    async fn should_replace_log(&self) -> bool {
+        if !self.log.lock().await.is_long() {
+            return false;
+        }
+        let sizes = (self.server.objects.room_for_metadata(), self.server.store.local_bytes());
+        matches!(sizes, (Ok(free), Ok(needed)) if free / 2 > needed)
     }
 
     async fn send_and_trim(&self) -> Result<()> {

@@ -30,7 +30,7 @@ impl BucketStorage {
         if names.is_empty() {
             return Ok(());
         }
-        self.mirror.prepare_deletion().await?;
+        self.mirror.prepare_deletion(&names).await?;
         self.mirror.objects.delete(names).await
     }
 }

@@ -4,9 +4,11 @@ use super::storage::{Storage, intact};
 use crate::cluster::Replica;
 use crate::storage::objects::{Depth, Health, ObjectStore};
 use crate::storeserver::VERIFY_BATCH_MAX;
+use dfs_bucket::CONCURRENCY;
 use dfs_core::extent::ObjectName;
 use dfs_core::fsck::{Inconsistency, ObjectUse};
 use dfs_core::history::view::{Numbered, numbered};
+use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
@@ -113,7 +115,15 @@ impl Contents {
     }
 
     async fn check_batch(&mut self, found: &mut Vec<Found>) -> Result<()> {
-        let size = if self.depth == Depth::Content { DATA_BATCH } else { VERIFY_BATCH_MAX };
+        let size = match (self.depth == Depth::Content, &self.storage) {
+            (true, Storage::Bucket(_)) if self.rate == 0 => CONCURRENCY,
+            // The objects of about one second.
+            (true, Storage::Bucket(_)) => {
+                (self.rate / STRIPE_UNIT).clamp(DATA_BATCH as u64, CONCURRENCY as u64) as usize
+            }
+            (true, _) => DATA_BATCH,
+            (false, _) => VERIFY_BATCH_MAX,
+        };
         let groups = self.uses[self.at..].chunk_by(|a, b| a.object == b.object).take(size);
         let groups: Vec<Vec<ObjectUse>> = groups.map(<[ObjectUse]>::to_vec).collect();
         let objects: Vec<_> = groups.iter().map(|uses| uses[0].object).collect();

@@ -160,7 +160,9 @@ fn describe(affected: &Affected, state: &str) -> String {
 }
 
 fn collection(context: &Context<'_>) -> Option<HealthCheck> {
+    let is_known = context.collector?.mirror().is_none_or(|mirror| mirror.objects.has_listed());
     let quarantine = match context.collector?.quarantine_totals() {
+        Ok(_) if !is_known => "the quarantine is unknown until the bucket is listed".to_owned(),
         Ok(Totals { objects: 0, .. }) => "the quarantine is empty".to_owned(),
         Ok(Totals { objects, bytes }) => {
             format!("{} in quarantine, {} MiB", counted(objects, "object"), bytes.div_ceil(1 << 20))
@@ -168,7 +170,12 @@ fn collection(context: &Context<'_>) -> Option<HealthCheck> {
         Err(error) => return Some(failed("gc", error.message, "check the object directory")),
     };
     Some(match context.collector?.obstacle() {
-        None => passed("gc", quarantine),
+        None if is_known => passed("gc", quarantine),
+        None => HealthCheck {
+            warning: true,
+            hint: "try again later".into(),
+            ..passed("gc", quarantine)
+        },
         Some((why, remedy)) => failed("gc", format!("suspended: {why}; {quarantine}"), remedy),
     })
 }
@@ -178,6 +185,8 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
     if let Err(error) = context.server.history.may_change() {
         return Some(failed("bucket", error.message, "until then, clients can only read"));
     }
+    // First, so that the objects are those of a listing if there has been one.
+    let has_listed = mirror.objects.has_listed();
     let (age, local) = (mirror.age(), mirror.objects.local_only());
     let (has_base, failure) = (mirror.require_base().is_ok(), mirror.failure());
     let mut found = match age.is_zero() {
@@ -187,7 +196,9 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
         true => "the metadata in the bucket is current".to_owned(),
         false => format!("the metadata in the bucket is {} s old", age.as_secs().max(1)),
     };
-    if local.objects > 0 {
+    if !has_listed {
+        found += "; not uploaded yet: unknown until the bucket is listed";
+    } else if local.objects > 0 {
         let (objects, size) =
             (counted(local.objects, "object"), dfs_core::size::format(local.bytes));
         found += &format!("; not uploaded yet: {objects}, {size}");
@@ -205,7 +216,7 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
             "put that key back, or restart with it as --old-key-file. If it is gone, run \
              `dfs backup` before this server stops",
         ),
-        None if local.objects > 0 || !has_base => {
+        None if local.objects > 0 || !has_base || !has_listed => {
             let hint = "keep the server's disk until the upload has ended".into();
             HealthCheck { warning: true, hint, ..passed("bucket", found) }
         }

@@ -24,6 +24,7 @@ pub(super) fn add(page: &mut Page, server: &NameServer, mirror: Option<&Mirror>)
     let (stored, cached) = mirror.objects.sizes();
     page.gauge("bucket_stored_bytes", "File data in the bucket, after compression", stored);
     page.gauge("bucket_cache_bytes", "File data in the cache on the server's disk", cached);
-    let help = "File data on the server's disk that is not in the bucket yet";
-    page.gauge("bucket_pending_bytes", help, mirror.objects.local_only().bytes);
+    let help = "File data on the server's disk that is not in the bucket yet; -1: unknown";
+    let pending = mirror.objects.has_listed().then(|| mirror.objects.local_only().bytes);
+    page.gauge("bucket_pending_bytes", help, pending.map_or(-1, u64::cast_signed));
 }

@@ -7,7 +7,7 @@ use super::cache::file_id;
 use super::{BucketObjects, Stored, for_client};
 use crate::objects::{Depth, Entry, Health, OBJECT_MAX, ObjectStore, QuarantineEntry, Totals};
 use bytes::Bytes;
-use dfs_bucket::object_key;
+use dfs_bucket::{CONCURRENCY, is_unreadable, object_key};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -15,13 +15,15 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 const QUARANTINE: &str = "quarantine/";
-/// Concurrent requests of one task.
-const WINDOW: usize = 8;
+/// Local objects that are uploaded together. Listings and deletions wait for them.
+const UPLOAD_BATCH: usize = 8;
 
 /// The results of the last listing.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) keeps_local: bool,
+    /// False until this process has completed a listing.
+    is_known: bool,
     /// The objects of the directory of which the bucket is not known to have an intact copy.
     local_only: BTreeMap<ObjectName, LocalObject>,
     /// The size of those, and of the ones that the bucket does not even list.
@@ -70,6 +72,9 @@ fn parse_marker(key: &str) -> Option<(ObjectName, i64)> {
 impl BucketObjects {
     /// Lists the bucket, unless that has been done and `again` is not set.
     pub async fn list(&self, again: bool) -> Result<()> {
+        if !again && self.has_listed() {
+            return Ok(());
+        }
         let mut is_listed = self.0.is_listed.lock().await;
         if *is_listed && !again {
             return Ok(());
@@ -89,7 +94,8 @@ impl BucketObjects {
         self.on_disk(|shared| {
             shared.inventory.end_listing()?;
             let keeps_local = shared.findings.lock().keeps_local;
-            let mut findings = Findings { keeps_local, quarantined, ..Findings::default() };
+            let mut findings =
+                Findings { keeps_local, is_known: true, quarantined, ..Findings::default() };
             for entry in shared.local.list() {
                 let Entry::Object { name, bytes, .. } = entry? else { continue };
                 let path = shared.local.path_of(name);
@@ -119,6 +125,12 @@ impl BucketObjects {
         Ok(())
     }
 
+    /// Whether this process has listed the bucket. Until then, the local-only and the quarantined
+    /// objects are unknown.
+    pub fn has_listed(&self) -> bool {
+        self.0.findings.lock().is_known
+    }
+
     /// The objects that only the directory is known to have intact, as of the last listing.
     pub fn local_only(&self) -> Totals {
         let findings = self.0.findings.lock();
@@ -129,7 +141,12 @@ impl BucketObjects {
     pub fn next_local_only(&self, after: Option<ObjectName>) -> Vec<ObjectName> {
         use std::ops::Bound::{Excluded, Unbounded};
         let (findings, from) = (self.0.findings.lock(), after.map_or(Unbounded, Excluded));
-        findings.local_only.range((from, Unbounded)).take(WINDOW).map(|(name, _)| *name).collect()
+        findings
+            .local_only
+            .range((from, Unbounded))
+            .take(UPLOAD_BATCH)
+            .map(|(name, _)| *name)
+            .collect()
     }
 
     /// Uploads objects that only the directory has, which makes them evictable. One that cannot be
@@ -154,7 +171,7 @@ impl BucketObjects {
                 None => Ok(()),
             }
         };
-        stream::iter(names).map(upload).buffered(WINDOW).try_collect::<()>().await?;
+        stream::iter(names).map(upload).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
         self.trim_cache(0).await
     }
 
@@ -241,6 +258,7 @@ impl BucketObjects {
             Ok(content) => Ok(Some(intact(content.len() as u64))),
             Err(error) if error.code == Code::NotFound => Ok(Some(lost(Health::MISSING))),
             Err(error) if error.code == Code::BadChecksum => Ok(Some(lost(Health::MALFORMED))),
+            Err(error) if is_unreadable(&error) => Ok(Some(lost(Health::UNREADABLE))),
             Err(error) => Err(error),
         }
     }
@@ -256,7 +274,7 @@ impl BucketObjects {
             self.0.findings.lock().quarantined.insert(name, now_s);
             Ok(())
         };
-        stream::iter(names).map(quarantine).buffered(WINDOW).try_collect().await
+        stream::iter(names).map(quarantine).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
     /// The quarantined objects of the bucket. Blocks on the disk.
