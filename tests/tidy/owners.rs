@@ -189,7 +189,12 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
     (
         "rustls",
-        &["crates/tls/", "crates/storage/src/metadata/postgres/tls/", "dfs-server/src/auth/"],
+        &[
+            "crates/bucket/src/s3/",
+            "crates/tls/",
+            "crates/storage/src/metadata/postgres/tls/",
+            "dfs-server/src/auth/",
+        ],
     ),
     ("sd_notify", &["dfs-server/src/app/server.rs", "dfs-fuse/src/lifecycle/daemon.rs"]),
     (
@@ -240,6 +245,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/storage/src/metadata/postgres/tls/",
             "dfs-server/src/auth/authority.rs",
             "crates/tls/src/identity.rs",
+            "crates/tls/src/verifier.rs",
         ],
     ),
 ];

@@ -46,11 +46,9 @@ fn permanent_refusal_is_an_error_with_the_reason_of_the_provider() {
         until_copied(&server);
         site.gateway.set(Mode::Refuse(400, "QuotaExceeded"));
         site.fails(&server, "dfs backup s3://test/backup", REASON);
-        site.fails(
-            &server,
-            "dfs mkdir /new; while :; do dfs health || exit; sleep 0.2; done",
-            REASON,
-        );
+        // The gateway closes the connections that were open, which is an outage at first.
+        let is_reported = format!("! dfs health >health && grep '{REASON}' health");
+        site.sh(&server, &format!("dfs mkdir /new; until {is_reported}; do sleep 0.2; done"));
         server.kill();
         // In an outage, the server would wait.
         site.refused(&format!("--data data --bucket {URL} --key-file key"), REASON);
