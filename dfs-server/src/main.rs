@@ -11,7 +11,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     dfs_core::version::set_commit(option_env!("DFS_COMMIT"));
-    let options = match cli::parse(std::env::args_os().skip(1)) {
+    let args = Vec::from_iter(std::env::args_os().skip(1));
+    if let Some(listed) = cli::list_files(&args) {
+        return checked(listed);
+    }
+    let options = match cli::parse(args) {
         Ok(Command::Serve(options)) => options,
         Ok(Command::Restore { from, to }) => return checked(restore::run(&from, &to)),
         Ok(Command::Extract { from, path, to }) => return checked(extract::run(&from, &path, &to)),

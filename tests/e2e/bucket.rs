@@ -3,6 +3,10 @@
 mod backup;
 mod faults;
 mod gateway;
+mod metadata;
+mod overlap;
+mod providers;
+mod recovery;
 mod rotation;
 pub mod site;
 

@@ -21,7 +21,8 @@ pub struct BandwidthArg {
     pub bwlimit: Option<u64>,
 }
 
-fn rate(typed: &str) -> Result<u64, String> {
+/// Parses the value of `--bwlimit`.
+pub fn rate(typed: &str) -> Result<u64, String> {
     match dfs_paths::text::bytes(typed.strip_suffix("/s").unwrap_or(typed))? {
         1..RATE_MIN => Err("the lowest limit is 10K; a number without a unit is in bytes".into()),
         rate => Ok(rate),

@@ -59,6 +59,7 @@ kept for 30 days: see --kept and --restore.";
 const BACKUP_HELP: &str = "\
 Running it again updates the backup; it exits with 1 if anything was skipped or is corrupt.
 Earlier backups are kept in DIR/generations while any --keep option selects them.
+An interrupted backup continues when it is repeated.
 `dfs restore` creates a data directory from a backup, or extracts one path.";
 
 /// Copy and manage files on a dfs server without mounting it, and monitor and maintain the server

@@ -13,11 +13,14 @@
 //! DIR/minver, DIR/maxver  the range of valid replica versions (oracle)
 //! DIR/free-space.reserve  released when the disk is full (server/ballast.rs)
 //! DIR/import    the source of an import, if any (import/note.rs)
+//! DIR/unfinished-restore  the source of a restore that is in progress (datadir/unfinished.rs)
 //! DIR/backup/   only in a backup: staging for the next one
 //! ```
 //!
 //! `format` is written last, so a directory without it was never in use. A newer format is refused,
 //! as is a new directory with foreign files.
+
+mod unfinished;
 
 use crate::disk::{self, Space};
 use dfs_core::data_dir::{BACKUP, LOCK, LOST_FOUND};
@@ -155,17 +158,7 @@ impl DataDir {
     /// Fails as [`open`](DataDir::open), and with `NotEmpty`.
     pub fn begin(path: &Path) -> Result<DataDir> {
         create_directory(path)?;
-        for entry in fs::read_dir(path).map_err(|e| startup_error(path, "list it", &e))? {
-            let name = entry.map_err(|e| startup_error(path, "list it", &e))?.file_name();
-            if name != LOST_FOUND {
-                let text = format!(
-                    "{} is not empty (it holds '{}'): specify a new directory",
-                    path.display(),
-                    name.display()
-                );
-                return Err(FsError::new(Code::NotEmpty, text));
-            }
-        }
+        require_empty(path, LOST_FOUND)?;
         let lock = lock(path)?;
         create_objects(path)?;
         Ok(DataDir { path: path.to_path_buf(), _lock: lock })
@@ -230,6 +223,22 @@ impl DataDir {
 fn startup_error(path: &Path, attempt: &str, err: &io::Error) -> FsError {
     let code = err.raw_os_error().map_or(Code::Io, dfs_core::errno::code_of);
     FsError::new(code, format!("data directory {}: cannot {attempt}: {err}", path.display()))
+}
+
+/// Fails with `NotEmpty` if the directory holds anything but `lost+found` and `ignored`.
+fn require_empty(path: &Path, ignored: &str) -> Result<()> {
+    for entry in fs::read_dir(path).map_err(|e| startup_error(path, "list it", &e))? {
+        let name = entry.map_err(|e| startup_error(path, "list it", &e))?.file_name();
+        if name != LOST_FOUND && name != ignored {
+            let text = format!(
+                "{} is not empty (it holds '{}'): specify a new directory",
+                path.display(),
+                name.display()
+            );
+            return Err(FsError::new(Code::NotEmpty, text));
+        }
+    }
+    Ok(())
 }
 
 fn create_directory(path: &Path) -> Result<()> {
@@ -330,7 +339,7 @@ pub fn hold(path: &Path) -> Result<Option<Flock<File>>> {
 }
 
 /// Calls `each` with the relative path of every entry and whether it is a directory, parents first.
-/// Skips the lock, the format file, `backup` and `lost+found`.
+/// Skips the lock, the format file, the mark of a restore, `backup` and `lost+found`.
 pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -> Result<()> {
     let mut directories = vec![PathBuf::new()];
     while let Some(directory) = directories.pop() {
@@ -339,7 +348,8 @@ pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -
         for entry in listed {
             let entry = entry.map_err(|e| startup_error(path, "list it", &e))?;
             let place = directory.join(entry.file_name());
-            if [LOCK, FORMAT_FILE, BACKUP, LOST_FOUND].iter().any(|own| place == Path::new(own)) {
+            let skipped = [LOCK, FORMAT_FILE, BACKUP, LOST_FOUND, unfinished::MARKER];
+            if skipped.iter().any(|own| place == Path::new(own)) {
                 continue;
             }
             let is_dir =
@@ -386,6 +396,10 @@ fn read_format(path: &Path) -> Result<Option<u32>> {
 
 /// Refuses a directory that holds anything but a partial layout or a copied `security` directory.
 fn check_new(path: &Path) -> Result<()> {
+    if unfinished::is_unfinished(path) {
+        let text = "holds an unfinished restore: repeat `dfs restore` to continue it";
+        return Err(FsError::new(Code::Invalid, format!("{} {text}", path.display())));
+    }
     for entry in fs::read_dir(path).map_err(|e| startup_error(path, "list it", &e))? {
         let name = entry.map_err(|e| startup_error(path, "list it", &e))?.file_name();
         let ours = [LOCK, FORMAT_TEMP, OBJECTS, LOST_FOUND, SECURITY].iter().any(|n| name == *n);

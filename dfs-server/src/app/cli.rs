@@ -6,10 +6,13 @@
 mod arguments;
 mod bucket;
 mod cluster;
+mod list_files;
 mod values;
 
 pub use bucket::BucketOptions;
 pub use cluster::{Cluster, Role};
+#[doc(hidden)]
+pub use list_files::list_files;
 
 use crate::api::http::PublicUrl;
 use crate::auth::{TlsFiles, command};

@@ -13,9 +13,10 @@ use crate::nameserver::snapshot::Snapshot;
 use crate::storage::metadata::{MetaStore, forget_bucket};
 use crate::storage::objects::{BucketObjects, Depth, Health, ObjectStore, Temp};
 use crate::storeserver::VERIFY_BATCH_MAX;
+use dfs_bucket::{CONCURRENCY, is_unreadable};
 use dfs_core::extent::ObjectName;
 use dfs_core::fsck::Inconsistency;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::{self as layout, object_path};
 use dfs_proto::object_file;
 use dfs_proto::v1::BackupFile;
@@ -24,12 +25,21 @@ use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-/// Concurrent requests for the lengths of objects in a bucket.
-const LENGTH_REQUESTS: usize = 16;
+/// Objects in a bucket that are read ahead. Fewer than the bucket allows, to leave room for clients.
+const READ_AHEAD: usize = CONCURRENCY / 2;
+/// Most searches for the paths of damaged files in one backup, because each scans all names.
+const SEARCHES_MAX: usize = 100;
+/// Most paths in the description of one object.
+const PATHS_MAX: usize = 3;
 
 /// The contents of a file to send, and a description if it is corrupt.
 pub type Opened = (Box<dyn Read + Send>, Option<String>);
+
+/// The objects of files and snapshots with their inodes, sorted.
+type Needed = Vec<(ObjectName, Ino)>;
 
 /// A backup in progress. The server keeps its objects until it is dropped.
 pub struct Backup {
@@ -39,6 +49,8 @@ pub struct Backup {
     /// With the lengths of their files.
     objects: Vec<(ObjectName, u64)>,
     others: Vec<NonObjectFile>,
+    needed: Needed,
+    searches: AtomicUsize,
     /// Corrupt metadata and missing objects, as `BackupRep.damaged` describes them.
     pub damaged: Vec<String>,
     /// See `BackupRep.omitted`.
@@ -94,15 +106,66 @@ impl Backup {
             ],
         };
         let (objects, omitted) = (Vec::with_capacity(names.len()), Vec::new());
-        let mut backup = Backup { _snapshot, storage, metadata, objects, others, damaged, omitted };
+        let searches = AtomicUsize::new(0);
+        let mut backup = Backup {
+            _snapshot,
+            storage,
+            metadata,
+            objects,
+            others,
+            needed,
+            searches,
+            damaged,
+            omitted,
+        };
         for batch in names.chunks(VERIFY_BATCH_MAX) {
-            backup.list(batch, &needed).await?;
+            backup.list(batch).await?;
         }
+        let damaged = std::mem::take(&mut backup.damaged);
+        backup.damaged = backup.with_paths(server, damaged).await;
         Ok(backup)
     }
 
-    /// A missing object is a fault only if it is among the sorted `needed` ones.
-    async fn list(&mut self, names: &[ObjectName], needed: &[ObjectName]) -> Result<()> {
+    /// Adds the paths of the affected files to those `problems` that are about an object.
+    pub(crate) async fn with_paths(
+        &self,
+        server: &Arc<NameServer>,
+        mut problems: Vec<String>,
+    ) -> Vec<String> {
+        let (mut indexes, mut found) = (Vec::new(), Vec::new());
+        for (index, problem) in problems.iter().enumerate() {
+            let place = problem.split(' ').next().unwrap_or_default();
+            let object = layout::object_at(&format!("{}/{place}", layout::OBJECTS));
+            for (_, ino) in object.map_or(&[][..], |it| self.users(it)).iter().take(PATHS_MAX) {
+                indexes.push(index);
+                found.push(Found { ino: Some(*ino), ..Found::default() });
+            }
+        }
+        if found.is_empty() || self.searches.fetch_add(1, Ordering::Relaxed) >= SEARCHES_MAX {
+            return problems;
+        }
+        let search = server.snapshot(move |store| add_paths(store, &mut found).map(|()| found));
+        // Without the paths, a problem still names its object.
+        let found = search.await.map(|(_, found)| found).unwrap_or_default();
+        for (index, Found { what, path, .. }) in indexes.into_iter().zip(found) {
+            problems[index].extend(path.map(|path| format!(" ({what}/{})", path.escape_ascii())));
+        }
+        problems
+    }
+
+    /// The entries of `needed` for an object.
+    fn users(&self, object: ObjectName) -> &[(ObjectName, Ino)] {
+        let rest = &self.needed[self.needed.partition_point(|(name, _)| *name < object)..];
+        &rest[..rest.partition_point(|(name, _)| *name == object)]
+    }
+
+    /// How many files should be [opened](Backup::open) concurrently.
+    pub(crate) fn read_ahead(&self) -> usize {
+        if matches!(self.storage, Storage::Bucket(_)) { READ_AHEAD } else { 1 }
+    }
+
+    /// A missing object is a fault only if a file or a snapshot needs it.
+    async fn list(&mut self, names: &[ObjectName]) -> Result<()> {
         let lengths: Vec<_> = match &mut self.storage {
             Storage::Local(store) => {
                 names.iter().map(|name| store.file_len(*name)).collect::<Result<_>>()?
@@ -114,18 +177,22 @@ impl Backup {
             }
             Storage::Bucket(bucket) => {
                 let lengths = stream::iter(names.to_vec()).map(|name| bucket.content_len(name));
-                let lengths =
-                    lengths.buffered(LENGTH_REQUESTS).map_ok(|len| len.map(object_file::file_len));
+                let lengths = lengths.buffered(CONCURRENCY).map(|len| match len {
+                    Err(error) if is_unreadable(&error) => Ok(None),
+                    len => len.map(|len| len.map(object_file::file_len)),
+                });
                 lengths.try_collect().await?
             }
         };
-        let fault = if self.storage.is_complete() { Health::MISSING } else { "is unavailable" };
+        let fault = match &self.storage {
+            Storage::Bucket(_) => "is missing or cannot be read",
+            storage if storage.is_complete() => Health::MISSING,
+            _ => "is unavailable",
+        };
         for (name, len) in names.iter().zip(lengths) {
             match len {
                 Some(len) => self.objects.push((*name, len)),
-                None if needed.binary_search(name).is_err() => {
-                    self.omitted.push(object_path(*name))
-                }
+                None if self.users(*name).is_empty() => self.omitted.push(object_path(*name)),
                 None => self.damaged.push(describe(*name, fault)),
             }
         }
@@ -204,8 +271,8 @@ impl Backup {
 }
 
 /// Describes the corruption of metadata that loses data; wrong counts lose none. Also returns the
-/// objects of files and snapshots, sorted.
-fn metadata_losses(store: &dyn MetaStore) -> Result<(Vec<String>, Vec<ObjectName>)> {
+/// objects of files and snapshots with their inodes, sorted.
+fn metadata_losses(store: &dyn MetaStore) -> Result<(Vec<String>, Needed)> {
     let (checked, mut found) = read_rows(store)?;
     let is_harmless = |damage: &Inconsistency| {
         use Inconsistency::{Entries, Kind, Links, Parent};
@@ -217,7 +284,8 @@ fn metadata_losses(store: &dyn MetaStore) -> Result<(Vec<String>, Vec<ObjectName
         Some(path) => format!("/{}: {what}", path.escape_ascii()),
         None => format!("metadata: {what}"),
     };
-    let needed = checked.uses.iter().map(|used| used.object).collect();
+    let mut needed = Vec::from_iter(checked.uses.iter().map(|used| (used.object, used.ino)));
+    needed.dedup();
     Ok((found.into_iter().map(describe).collect(), needed))
 }
 
@@ -232,7 +300,13 @@ fn open_local(store: &ObjectStore, name: ObjectName) -> Result<Opened> {
 async fn open_in_bucket(bucket: &BucketObjects, name: ObjectName) -> Result<Opened> {
     let content = match bucket.local().read_whole(name) {
         Ok(content) => content,
-        Err(_) => bucket.download(name).await?,
+        Err(_) => {
+            // The download must continue while the caller waits for a slow client.
+            let bucket = bucket.clone();
+            let download = dfs_threads::spawn(async move { bucket.download(name).await });
+            let stopped = |_| FsError::new(Code::Retry(Duration::ZERO), "the server is stopping");
+            download.await.map_err(stopped)??
+        }
     };
     Ok((Box::new(Cursor::new(object_file::seal(name, content.into()))), None))
 }

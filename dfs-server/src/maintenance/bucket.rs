@@ -2,7 +2,9 @@
 //! key rotation. They treat a backup and the volume of a server alike, and delete nothing.
 
 use super::extract;
-use super::restore::{Restored, cannot, examine, private_directory};
+use super::listing::Listing;
+use super::restore::{Faults, Restored, cannot, examine, open_objects, private_directory};
+use super::staging::{Staging, WorkDirectory};
 use super::storage::Storage;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
@@ -12,29 +14,28 @@ use crate::storage::objects::{
     BucketLimits, BucketObjects, Depth, Health, ObjectStore, Objects, Options,
 };
 use dfs_bucket::{
-    Bucket, Catalog, Contents, Generation, GenerationId, KeyFile, Location, LogPart, Loss, Volume,
-    object_key,
+    Bucket, CONCURRENCY, Catalog, Contents, Generation, GenerationId, KeyFile, Location, LogPart,
+    Loss, Volume, is_damaged, is_unreadable, object_key,
 };
-use dfs_core::data_dir::LOST_FOUND;
 use dfs_core::extent::ObjectName;
-use dfs_core::fsck::Inconsistency;
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
 use dfs_threads::Threads;
 use futures_util::{StreamExt, TryStreamExt, future, stream};
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::runtime::{Builder, Runtime};
 
-/// Requests in flight.
-const WINDOW: usize = 16;
-/// The same for segments of the log, which are larger.
-const SEGMENT_WINDOW: usize = 4;
-/// Holds the objects of the stripe that is being extracted.
+/// Segments of the log that are read ahead. They can be much larger than objects.
+const SEGMENTS_AHEAD: usize = 8;
+/// Holds the downloaded packs of the metadata until a restore is complete.
+const PACKS: &str = "unfinished-restore.packs";
+/// The commands read past the cache.
 const LIMITS: BucketLimits = BucketLimits { cache: 64 << 20, capacity: None };
 const ONE_DESCRIPTOR: &str = "one of the two `dfs-volume.*` is missing or corrupt; the next backup or \
     `dfs health` of its server replaces it";
-const CORRUPT_SEGMENT: &str = "a segment of the log is corrupt, so later changes are lost";
+const CORRUPT_SEGMENT: &str =
+    "a segment of the log is corrupt or unreadable, so later changes are lost";
 
 /// A bucket that a command reads.
 #[derive(Clone, Debug)]
@@ -60,20 +61,12 @@ pub enum Action {
 
 /// Executes a command and prints its result. Returns whether everything is intact.
 pub fn run(source: &Source, action: &Action) -> Result<bool> {
-    let runtime = Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.map_err(|e| disk::failed("start", &e))?;
-    let (bucket, key_file) = (Bucket::connect(&source.location)?, source.key_file.as_deref());
-    let key_file = key_file.map(KeyFile::read).transpose()?;
-    let open = || {
-        runtime.block_on(async {
-            let volume = Volume::open_existing(&bucket, key_file.as_ref()).await?;
-            Reader::open(volume, source.generation).await
-        })
-    };
+    let (runtime, bucket, key_file) = connect(source)?;
+    let open = || runtime.block_on(open(&bucket, key_file.as_ref(), source.generation));
     match action {
         Action::Verify => Ok(runtime.block_on(Box::pin(open()?.verify()))?.print("were verified")),
         Action::Restore(to) => restore(&runtime, source, &open()?, to),
-        Action::Extract(path, to) => extract_path(&runtime, &open()?, path, to),
+        Action::Extract(path, to) => runtime.block_on(Box::pin(open()?.extract(path, to))),
         Action::RotateKey(later) => {
             let (Some(old), [between @ .., new]) = (&key_file, &later[..]) else {
                 fail!(Invalid, "a rotation needs --key-file and --new-key-file");
@@ -89,16 +82,38 @@ pub fn run(source: &Source, action: &Action) -> Result<bool> {
     }
 }
 
+/// Prints the files of a generation. Returns whether its metadata is intact.
+pub(crate) fn list(source: &Source, listing: &Listing) -> Result<bool> {
+    let (runtime, bucket, key_file) = connect(source)?;
+    let reader = runtime.block_on(open(&bucket, key_file.as_ref(), source.generation))?;
+    let temp = private_directory()?;
+    let (store, problem) = runtime.block_on(reader.load(&temp.path().join(datadir::META), None))?;
+    listing.print(&store, problem)
+}
+
+fn connect(source: &Source) -> Result<(Runtime, Bucket, Option<KeyFile>)> {
+    let runtime = Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.map_err(|e| disk::failed("start", &e))?;
+    let bucket = Bucket::connect(&source.location)?;
+    Ok((runtime, bucket, source.key_file.as_deref().map(KeyFile::read).transpose()?))
+}
+
+async fn open(
+    bucket: &Bucket,
+    key_file: Option<&KeyFile>,
+    id: Option<GenerationId>,
+) -> Result<Reader> {
+    let volume = Volume::open_existing(bucket, key_file).await?;
+    match Reader::open(volume.clone(), id).await {
+        Err(error) => Err(Box::pin(with_alternative(error, &volume, id, None)).await),
+        reader => reader,
+    }
+}
+
 fn restore(runtime: &Runtime, source: &Source, reader: &Reader, to: &Path) -> Result<bool> {
-    let data = DataDir::begin(to)?;
-    let restored = runtime.block_on(Box::pin(reader.restore(&data))).inspect_err(|_| {
-        // The directory was empty, and must be so for the next attempt.
-        for entry in fs::read_dir(to).into_iter().flatten().flatten() {
-            if entry.file_name() != LOST_FOUND {
-                let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
-            }
-        }
-    })?;
+    // Within a volume, the name of an object determines its content in every generation.
+    let data = DataDir::begin_restore(to, &format!("bucket volume {:016x}", reader.volume.id()))?;
+    let restored = runtime.block_on(Box::pin(reader.restore(&data))).map_err(resumable)?;
     let is_intact = restored.print_restored(to)?;
     if reader.volume.contents() == Contents::FileSystem {
         let key = source.key_file.iter().map(|path| format!(" --key-file {}", path.display()));
@@ -111,16 +126,6 @@ fn restore(runtime: &Runtime, source: &Source, reader: &Reader, to: &Path) -> Re
         );
     }
     Ok(is_intact)
-}
-
-fn extract_path(runtime: &Runtime, reader: &Reader, path: &Path, to: &Path) -> Result<bool> {
-    extract::require_absent(to)?;
-    let temp = private_directory()?;
-    let (store, problem) = runtime.block_on(reader.metadata(&temp.path().join(datadir::META)))?;
-    let (local, in_bucket) = reader.objects(temp.path())?;
-    let objects = Objects::new(local, None, Threads::Many).in_bucket(in_bucket);
-    let read = |name, offset, len| runtime.block_on(objects.read(name, offset, len));
-    extract::extract(&store, &read, problem, path, to)
 }
 
 /// One generation of a volume.
@@ -151,8 +156,30 @@ impl Reader {
     /// Creates the database `path` from the generation and its log. Also describes why it may
     /// lack changes that the bucket has had.
     pub async fn metadata(&self, path: &Path) -> Result<(SqliteStore, Option<&'static str>)> {
+        self.replay(path, None).await
+    }
+
+    /// As [`metadata`](Reader::metadata). It keeps the packs in the directory `packs` for another
+    /// attempt, and a failure names an earlier generation that works.
+    async fn load(
+        &self,
+        path: &Path,
+        packs: Option<&Path>,
+    ) -> Result<(SqliteStore, Option<&'static str>)> {
+        let id = Some(self.generation.id());
+        match Box::pin(self.replay(path, packs)).await {
+            Err(error) => Err(Box::pin(with_alternative(error, &self.volume, id, packs)).await),
+            loaded => loaded,
+        }
+    }
+
+    async fn replay(
+        &self,
+        path: &Path,
+        packs: Option<&Path>,
+    ) -> Result<(SqliteStore, Option<&'static str>)> {
         let (mut segments, loss) = self.catalog.segments(&self.generation);
-        self.generation.download(&self.volume, path).await.map_err(replaced)?;
+        self.generation.download_with(&self.volume, path, packs).await.map_err(replaced)?;
         let store = SqliteStore::open(path)?;
         let commit = |rows: &Batch| {
             store.commit(store.epoch()?, store.last_commit()?, rows, Durability::Relaxed)
@@ -165,10 +192,10 @@ impl Reader {
         }
         let read =
             |parts: Vec<LogPart>| async move { (parts[0].segment, self.segment(parts).await) };
-        let mut segments = stream::iter(segments).map(read).buffered(SEGMENT_WINDOW);
+        let mut segments = stream::iter(segments).map(read).buffered(SEGMENTS_AHEAD);
         while let Some((number, rows)) = segments.next().await {
             match rows {
-                Err(error) if error.code == Code::BadChecksum && number > through => {
+                Err(error) if is_corrupt(&error) && number > through => {
                     problem = Some(CORRUPT_SEGMENT);
                     break;
                 }
@@ -186,9 +213,11 @@ impl Reader {
     }
 
     async fn is_any_corrupt(&self, segments: impl Iterator<Item = &Vec<LogPart>>) -> Result<bool> {
-        for parts in segments {
-            match self.segment(parts.clone()).await {
-                Err(error) if error.code == Code::BadChecksum => return Ok(true),
+        let reads = stream::iter(Vec::from_iter(segments.cloned())).map(|it| self.segment(it));
+        let mut reads = reads.buffer_unordered(SEGMENTS_AHEAD);
+        while let Some(rows) = reads.next().await {
+            match rows {
+                Err(error) if is_corrupt(&error) => return Ok(true),
                 rows => drop(rows.map_err(replaced)?),
             }
         }
@@ -215,48 +244,66 @@ impl Reader {
         metadata::unpack(&bytes)
     }
 
-    /// The object directory below `dir`, and the bucket with that as its cache.
-    fn objects(&self, dir: &Path) -> Result<(ObjectStore, BucketObjects)> {
+    /// The objects in the bucket, with their cache and inventory in `dir`.
+    fn objects(&self, dir: &Path) -> Result<BucketObjects> {
         let path = dir.join(datadir::OBJECTS);
         fs::create_dir_all(&path).map_err(cannot("create", &path))?;
         let (local, _) =
             ObjectStore::open(&path, Options { durability: Durability::Relaxed, reserve: 0 })?;
         let objects = BucketObjects::open(
-            local.clone(),
+            local,
             &dir.join(datadir::BUCKET_INVENTORY),
             LIMITS,
             Threads::Many,
         )?;
         objects.attach(self.volume.clone(), false);
-        Ok((local, objects))
+        Ok(objects)
     }
 
     async fn verify(self) -> Result<Restored> {
         let temp = private_directory()?;
-        let (store, problem) = self.metadata(&temp.path().join(datadir::META)).await?;
+        let (store, problem) = self.load(&temp.path().join(datadir::META), None).await?;
         let is_complete = self.volume.has_both_descriptors().await?;
         let problem = problem.or((!is_complete).then_some(ONE_DESCRIPTOR));
-        let (_, objects) = self.objects(temp.path())?;
+        let objects = self.objects(temp.path())?;
         examine(&store, problem, Storage::Bucket(objects), Depth::Content).await
+    }
+
+    async fn extract(self, path: &Path, to: &Path) -> Result<bool> {
+        extract::require_absent(to)?;
+        let mut staging = Staging::open(&self.volume, to)?;
+        // The metadata has the small files of all users, so it stays away from the destination.
+        let packs = WorkDirectory::open(&std::env::temp_dir(), "packs", &self.volume, to)?;
+        let extracted = async {
+            let temp = private_directory()?;
+            let database = temp.path().join(datadir::META);
+            let (store, problem) = self.load(&database, Some(&packs.path)).await?;
+            staging
+                .download(&self.volume, &store, &extract::resolve(&store, path, problem)?)
+                .await?;
+            extract::extract(&store, &staging, problem, path, to)
+        };
+        let extracted = Box::pin(extracted).await;
+        if !extracted.as_ref().is_err_and(may_pass) {
+            staging.directory.remove();
+            packs.remove();
+        }
+        extracted.map_err(resumable)
     }
 
     /// A backup becomes a complete data directory. The objects of a server stay in its bucket.
     async fn restore(&self, data: &DataDir) -> Result<Restored> {
-        let (store, problem) = self.metadata(&data.meta_db()).await?;
+        let packs = data.path().join(PACKS);
+        super::restore::make_dir(&packs).map_err(cannot("create", &packs))?;
+        let (store, problem) = self.load(&data.meta_db(), Some(&packs)).await?;
         let is_backup = self.volume.contents() == Contents::Backup;
-        let (storage, corrupt) = match is_backup {
+        let (storage, faults) = match is_backup {
             true => self.download_objects(&store, data).await?,
-            false => (Storage::Bucket(self.objects(data.path())?.1), BTreeSet::new()),
+            false => (Storage::Bucket(self.objects(data.path())?), Faults::new()),
         };
         let mut restored = examine(&store, problem, storage, Depth::Footers).await?;
-        for found in &mut restored.found {
-            if let Some(Inconsistency::Content { object, what, .. }) = &mut found.damage
-                && corrupt.contains(object)
-            {
-                found.what = found.what.replace(*what, Health::MALFORMED);
-                *what = Health::MALFORMED;
-            }
-        }
+        restored.explain(&faults);
+        fs::remove_dir_all(&packs).map_err(cannot("remove", &packs))?;
         let is_secured =
             self.generation.is_secured || crate::auth::requirement::is_recorded(&store)?;
         store.finish()?;
@@ -267,41 +314,96 @@ impl Reader {
         if !is_backup {
             data.set_uses_bucket()?;
         }
-        Ok(restored)
+        data.end_restore().map(|()| restored)
     }
 
-    /// Missing and corrupt objects are left out; the check then names their files. Also returns the
-    /// corrupt ones.
+    /// Objects that cannot be read are left out; the check then names their files.
     async fn download_objects(
         &self,
         store: &dyn MetaStore,
         data: &DataDir,
-    ) -> Result<(Storage, BTreeSet<ObjectName>)> {
-        let options = Options { durability: Durability::Relaxed, reserve: 0 };
-        let (local, _) = ObjectStore::open(&data.objects(), options)?;
-        let (objects, mut names) = (Objects::new(local.clone(), None, Threads::Many), Vec::new());
+    ) -> Result<(Storage, Faults)> {
+        let mut names = Vec::new();
         store.each_object(&mut |name| names.push(name))?;
         names.sort_unstable();
         names.dedup();
+        let local = open_objects(data, &|name| names.binary_search(&name).is_ok())?;
+        names.retain(|name| !matches!(local.file_len(*name), Ok(Some(_))));
+        let objects = Objects::new(local.clone(), None, Threads::Many);
         let download = async |name: ObjectName| match self.volume.get(&object_key(name)).await {
             Err(error) if error.code == Code::NotFound => Ok(None),
-            Err(error) if error.code == Code::BadChecksum => Ok(Some(name)),
+            Err(error) if error.code == Code::BadChecksum => Ok(Some((name, Health::MALFORMED))),
+            Err(error) if is_unreadable(&error) => {
+                eprintln!("{}", error.message);
+                Ok(Some((name, Health::UNREADABLE)))
+            }
             content => objects.write(name, content?).await.map(|()| None),
         };
-        let downloads = stream::iter(names).map(download).buffer_unordered(WINDOW);
-        let corrupt = downloads.try_filter_map(future::ok).try_collect().await?;
-        local.flush().map(|()| (Storage::Local(local), corrupt))
+        let downloads = stream::iter(names).map(download).buffer_unordered(CONCURRENCY);
+        let faults = downloads.try_filter_map(future::ok).try_collect().await?;
+        local.flush().map(|()| (Storage::Local(local), faults))
     }
+}
+
+/// Whether a value exists, but the bucket cannot supply it intact.
+fn is_corrupt(error: &FsError) -> bool {
+    error.code == Code::BadChecksum || is_unreadable(error)
+}
+
+/// Whether the same command may succeed later: after an outage, or with more space or new credentials.
+fn may_pass(error: &FsError) -> bool {
+    matches!(error.code, Code::Unavailable | Code::Retry(_) | Code::NoSpace | Code::AccessDenied)
+}
+
+fn resumable(error: FsError) -> FsError {
+    let hint = if may_pass(&error) { "; repeat the command to continue" } else { "" };
+    FsError::new(error.code, error.message + hint)
+}
+
+/// If `error` says that the metadata of a generation (by default the newest) is damaged, adds the
+/// newest earlier one whose metadata can be read.
+async fn with_alternative(
+    error: FsError,
+    volume: &Volume,
+    failed: Option<GenerationId>,
+    packs: Option<&Path>,
+) -> FsError {
+    let search = async {
+        let (catalog, temp) = (Catalog::read(volume).await?, private_directory()?);
+        let failed = failed.or(catalog.generations.last().copied()).unwrap_or_default();
+        for id in catalog.generations.range(..failed).rev() {
+            let attempt = private_directory()?;
+            let download = async {
+                let (to, packs) =
+                    (attempt.path().join(datadir::META), packs.unwrap_or(temp.path()));
+                Generation::read(volume, *id).await?.download_with(volume, &to, Some(packs)).await
+            };
+            match download.await {
+                Err(error) if is_damaged(&error) => {}
+                downloaded => return downloaded.map(|()| Some(*id)),
+            }
+        }
+        Ok(None)
+    };
+    if !is_damaged(&error) {
+        return error;
+    }
+    let hint = match search.await {
+        Ok(Some(id)) => {
+            let (date, second) = Timestamp { seconds: id.time_s.cast_signed(), nanos: 0 }.date();
+            let time = format!("{:02}{:02}{:02}", second / 3600, second / 60 % 60, second % 60);
+            format!("an earlier generation has intact metadata: add `--generation {date}T{time}Z`")
+        }
+        Ok(None) => "no earlier generation has intact metadata".into(),
+        Err(_) => "`dfs backup --list` shows any other generations for --generation".into(),
+    };
+    FsError::new(error.code, format!("{}\nhint: {hint}", error.message))
 }
 
 /// A server or a backup may delete a generation while it is read.
 fn replaced(error: FsError) -> FsError {
     let hint = match error.code {
-        Code::NotFound => {
-            "; if a server or a backup has just replaced this generation, try again. Otherwise \
-             `dfs backup --list` shows any others for --generation"
-        }
-        Code::BadChecksum => "; `dfs backup --list` shows any other generations for --generation",
+        Code::NotFound => "; if a server or a backup has just replaced this generation, try again",
         _ => "",
     };
     FsError::new(error.code, error.message + hint)

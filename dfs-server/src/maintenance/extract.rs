@@ -7,10 +7,9 @@ use super::restore::{cannot, check_manifest, writable_view};
 use crate::storage::metadata::{self, Dentry, Durability, MetaStore};
 use crate::storage::objects::{ObjectStore, Options};
 use crate::storage::{datadir, disk};
-use bytes::Bytes;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::extent::{ObjectName, Source};
+use dfs_core::extent::{Extent, Source};
 use dfs_core::limits::READDIR_PAGE;
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
@@ -18,7 +17,7 @@ use dfs_core::{Code, FsError, Ino, Result, xattr};
 use dfs_proto::backup::{METADATA, OBJECTS};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -38,12 +37,29 @@ struct Item {
     local: PathBuf,
 }
 
-/// Reads a part of an object, given its offset and length.
-type ReadObject<'a> = &'a dyn Fn(ObjectName, u64, u64) -> Result<Bytes>;
+/// The source of the file data that is not in the metadata.
+pub(super) trait ObjectData {
+    /// Creates `local` with the data of those `extents` that are in objects; `None` if it has not
+    /// created the file, because there are none. A failure may leave an incomplete file.
+    fn create(&self, local: &Path, attr: &Attr, extents: &[Extent]) -> Result<Option<File>>;
+}
+
+impl ObjectData for ObjectStore {
+    fn create(&self, local: &Path, _: &Attr, extents: &[Extent]) -> Result<Option<File>> {
+        let file = create_file(local)?;
+        for extent in extents {
+            if let Source::Object(name, at) = extent.source {
+                let data = self.read(name, at, extent.range.len())?;
+                file.write_all_at(&data, extent.range.start).map_err(failed("write it"))?;
+            }
+        }
+        Ok(Some(file))
+    }
+}
 
 struct Extraction<'a> {
     store: &'a dyn MetaStore,
-    read: ReadObject<'a>,
+    objects: &'a dyn ObjectData,
     pending: Vec<Item>,
     /// The local paths of directories and of inodes with several names.
     created: HashMap<Ino, PathBuf>,
@@ -64,22 +80,18 @@ pub fn run(backup: &Path, path: &Path, to: &Path) -> Result<bool> {
     let store = metadata::open(&view.path().join(METADATA))?;
     let options = Options { durability: Durability::Strict, reserve: 0 };
     let (objects, _) = ObjectStore::open(&view.path().join(OBJECTS), options)?;
-    extract(&store, &|name, offset, len| objects.read(name, offset, len), mismatch, path, to)
+    extract(&store, &objects, mismatch, path, to)
 }
 
 /// As [`run`], from open metadata. `problem` is a finding about that metadata as a whole.
 pub(super) fn extract(
     store: &dyn MetaStore,
-    read: ReadObject<'_>,
+    objects: &dyn ObjectData,
     problem: Option<&str>,
     path: &Path,
     to: &Path,
 ) -> Result<bool> {
-    let top = resolve(store, path).map_err(|error| match problem {
-        Some(problem) => FsError::new(error.code, format!("{}; {problem}", error.message)),
-        None => error,
-    })?;
-    let parent = to.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+    let (top, parent) = (resolve(store, path, problem)?, parent_of(to));
     let private = Permissions::from_mode(0o700);
     let temp =
         tempfile::Builder::new().prefix("dfs-restore-").permissions(private).tempdir_in(parent);
@@ -90,7 +102,7 @@ pub(super) fn extract(
     let local = if is_tree { temp.path().to_path_buf() } else { temp.path().join("file") };
     let mut extraction = Extraction {
         store,
-        read,
+        objects,
         pending: vec![Item {
             ino: top.ino,
             source: Path::new("/").join(path),
@@ -180,28 +192,27 @@ impl Extraction<'_> {
 
     /// Creates a file with its data, or nothing.
     fn extract_file(&self, local: &Path, attr: &Attr) -> Result<File> {
-        let file = File::options().write(true).create_new(true).mode(0o600).open(local);
-        let file = file.map_err(failed("create it"))?;
-        if let Err(error) = self.write_data(&file, attr) {
-            fs::remove_file(local).map_err(failed("remove the incomplete file"))?;
-            return Err(FsError::new(error.code, format!("not restored: {error}")));
-        }
-        Ok(file)
+        // On a file system that ignores case, another file may have this name.
+        require!(fs::symlink_metadata(local).is_err(), Exists, "not restored: the name is taken");
+        self.write_data(local, attr).or_else(|error| {
+            if fs::symlink_metadata(local).is_ok() {
+                fs::remove_file(local).map_err(failed("remove the incomplete file"))?;
+            }
+            Err(FsError::new(error.code, format!("not restored: {error}")))
+        })
     }
 
     /// Writes only the extents, which leaves the holes.
-    fn write_data(&self, file: &File, attr: &Attr) -> Result<()> {
-        let stripes = self.store.stripes(attr.ino, 0, u64::MAX)?;
-        let extents = stripes.iter().flat_map(|(_, stripe)| stripe);
-        for extent in extents.filter_map(|extent| extent.part(Range::new(0, attr.size))) {
-            let data = match extent.source {
-                Source::Object(name, at) => (self.read)(name, at, extent.range.len())?,
-                Source::Inline(data) => data,
-                Source::Hole => continue,
-            };
-            file.write_all_at(&data, extent.range.start).map_err(failed("write it"))?;
+    fn write_data(&self, local: &Path, attr: &Attr) -> Result<File> {
+        let extents = extents_of(self.store, attr)?;
+        let file = self.objects.create(local, attr, &extents)?;
+        let file = file.map_or_else(|| create_file(local), Ok)?;
+        for extent in &extents {
+            if let Source::Inline(data) = &extent.source {
+                file.write_all_at(data, extent.range.start).map_err(failed("write it"))?;
+            }
         }
-        file.set_len(attr.size).map_err(failed("set its size"))
+        file.set_len(attr.size).map_err(failed("set its size")).map(|()| file)
     }
 
     /// Sets the attributes and syncs. The owner is first, because changing it clears capabilities
@@ -250,8 +261,62 @@ impl Extraction<'_> {
     }
 }
 
-/// Looks up a path from the root, without following symbolic links.
-fn resolve(store: &dyn MetaStore, path: &Path) -> Result<Attr> {
+fn create_file(local: &Path) -> Result<File> {
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(local)
+        .map_err(failed("create it"))
+}
+
+pub(super) fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
+}
+
+/// The extents of a file, up to its size.
+pub(super) fn extents_of(store: &dyn MetaStore, attr: &Attr) -> Result<Vec<Extent>> {
+    let stripes = store.stripes(attr.ino, 0, u64::MAX)?;
+    let extents = stripes.iter().flat_map(|(_, stripe)| stripe);
+    Ok(extents.filter_map(|extent| extent.part(Range::new(0, attr.size))).collect())
+}
+
+/// Calls `each` for `top`, which has this path, and for all names below it in sorted order. It gets
+/// an error for each row that cannot be read. Only its own error ends the walk.
+pub(super) fn walk(
+    store: &dyn MetaStore,
+    top: Ino,
+    path: &Path,
+    each: &mut dyn FnMut(&Path, Result<Attr>) -> Result<()>,
+) -> Result<()> {
+    let (mut pending, mut directories) = (vec![(path.to_path_buf(), top)], HashSet::new());
+    while let Some((path, ino)) = pending.pop() {
+        let attr = attr_of(store, ino);
+        let is_directory = attr.as_ref().is_ok_and(|attr| attr.kind == Kind::Directory);
+        each(&path, attr)?;
+        // Corrupt metadata may have a cycle.
+        if is_directory && directories.insert(ino) {
+            let first = pending.len();
+            let listed = each_entry(store, ino, |entry| {
+                pending.push((path.join(OsStr::from_bytes(entry.name.as_bytes())), entry.ino));
+            });
+            pending[first..].sort_unstable_by(|a, b| b.0.as_os_str().cmp(a.0.as_os_str()));
+            listed.or_else(|error| each(&path, Err(error)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Looks up a path from the root, without following symbolic links. A failure mentions `problem`,
+/// a finding about the metadata as a whole.
+pub(super) fn resolve(store: &dyn MetaStore, path: &Path, problem: Option<&str>) -> Result<Attr> {
+    look_up(store, path).map_err(|error| match problem {
+        Some(problem) => FsError::new(error.code, format!("{}; {problem}", error.message)),
+        None => error,
+    })
+}
+
+fn look_up(store: &dyn MetaStore, path: &Path) -> Result<Attr> {
     let refuse = |code, why: &str| FsError::new(code, format!("{}: {why}", path.display()));
     let mut attr = attr_of(store, Ino::ROOT)?;
     for component in path.components() {
@@ -303,7 +368,7 @@ fn create_special(local: &Path, attr: &Attr) -> io::Result<()> {
 }
 
 /// An inherited ACL would admit other users to the restored files than the originals did.
-fn remove_acls(dir: &Path) -> io::Result<()> {
+pub(super) fn remove_acls(dir: &Path) -> io::Result<()> {
     for name in [ACL_DEFAULT, ACL_ACCESS] {
         match rustix::fs::lremovexattr(dir, name) {
             Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => {}
@@ -343,7 +408,7 @@ pub(super) fn require_absent(to: &Path) -> Result<()> {
     }
 }
 
-fn rename_new(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn rename_new(from: &Path, to: &Path) -> Result<()> {
     let renamed = rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
     match renamed.map_err(io::Error::from) {
         // NFS and some other file systems lack the flag.

@@ -8,17 +8,23 @@ use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::number_names::HOME;
 use crate::storage::metadata::{self, Batch, Durability, MetaStore, Read, SqliteStore};
-use crate::storage::objects::{Depth, Health, ObjectStore, Options};
+use crate::storage::objects::{Depth, Entry, Health, ObjectStore, Options};
 use dfs_core::data_dir::BACKUP;
+use dfs_core::extent::ObjectName;
 use dfs_core::fsck::Inconsistency;
 use dfs_core::history::view::original;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::{self as layout, METADATA, Manifest, OBJECTS, SECURITY};
+use dfs_proto::object_file::FOOTER;
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt, symlink};
 use std::path::Path;
 use tempfile::TempDir;
+
+/// The objects that a restore has left out, each with one of [`Health::FAULTS`].
+pub(super) type Faults = BTreeMap<ObjectName, &'static str>;
 
 /// The result of checking a backup.
 #[derive(Debug)]
@@ -49,6 +55,18 @@ fn block_on(work: impl Future<Output = Result<Restored>>) -> Result<Restored> {
 }
 
 impl Restored {
+    /// Gives the cause for the objects that the check has found to be missing.
+    pub(super) fn explain(&mut self, faults: &Faults) {
+        for found in &mut self.found {
+            if let Some(Inconsistency::Content { object, what, .. }) = &mut found.damage
+                && let Some(fault) = faults.get(object)
+            {
+                found.what = found.what.replace(*what, fault);
+                *what = fault;
+            }
+        }
+    }
+
     /// Prints the result of a restore into `to`, and returns whether everything is intact.
     pub(super) fn print_restored(&self, to: &Path) -> Result<bool> {
         let path = to.display();
@@ -90,16 +108,56 @@ fn is_warning(found: &Found) -> bool {
 }
 
 /// Copies the backup or stopped data directory `from` to the empty directory `to`, which becomes a
-/// data directory only at the end. Fails with `NotEmpty`, `Invalid` (not a backup), `Busy`,
-/// `NoSpace` and as [`DataDir::open`].
+/// data directory only at the end. It continues an interrupted restore of `from`. Fails with
+/// `NotEmpty`, `Invalid` (not a backup), `Busy`, `NoSpace` and as [`DataDir::open`].
 pub async fn restore(from: &Path, to: &Path) -> Result<Restored> {
     let _held = datadir::hold(from)?;
     require_metadata(from)?;
-    let data = DataDir::begin(to)?;
-    copy_files(from, to)?;
+    let source = from.canonicalize().map_err(cannot("resolve", from))?;
+    let data = DataDir::begin_restore(to, &source.to_string_lossy())?;
+    // The backup may have been updated since, even with another history.
+    open_objects(&data, &|object| {
+        let footer = |root: &Path| footer_of(&root.join(layout::object_path(object))).ok();
+        footer(from).is_some_and(|it| Some(it) == footer(to))
+    })?;
+    let faults = copy_files(from, to)?;
     let is_secured = datadir::is_secured(from)? || data.security().is_dir();
-    let restored = check(from, to).await?;
-    complete(&data, is_secured).map(|()| restored)
+    let mut restored = check(from, to).await?;
+    restored.explain(&faults);
+    complete(&data, is_secured)?;
+    data.end_restore().map(|()| restored)
+}
+
+/// Opens the objects of a restore. Of those that an interrupted one has left, it keeps the intact
+/// ones that are still wanted.
+pub(super) fn open_objects(
+    data: &DataDir,
+    is_wanted: &dyn Fn(ObjectName) -> bool,
+) -> Result<ObjectStore> {
+    let (path, options) = (data.objects(), Options { durability: Durability::Relaxed, reserve: 0 });
+    let (store, mut kept) = (ObjectStore::open(&path, options)?.0, 0);
+    for entry in store.list() {
+        let Entry::Object { name, .. } = entry? else { continue };
+        if is_wanted(name) && store.verify(name).is_ok() {
+            kept += 1;
+        } else {
+            store.remove(name)?;
+        }
+    }
+    if kept > 0 {
+        println!("continuing an interrupted restore; objects already restored: {kept}");
+        // The interrupted process may not have synced them.
+        let synced = File::open(&path).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+        synced.map_err(cannot("sync", &path))?;
+    }
+    Ok(store)
+}
+
+/// The end of an object's file, which covers the checksums of all its content.
+fn footer_of(path: &Path) -> io::Result<[u8; FOOTER]> {
+    let (file, mut footer) = (File::open(path)?, [0; FOOTER]);
+    let start = file.metadata()?.len().saturating_sub(FOOTER as u64);
+    file.read_exact_at(&mut footer, start).map(|()| footer)
 }
 
 /// Turns a filled directory into a data directory.
@@ -219,26 +277,40 @@ pub(super) fn check_manifest(backup: &Path, metadata: &Path) -> Result<Option<&'
     Ok((crc != manifest.metadata_crc).then_some("meta.db does not match its checksum"))
 }
 
-fn copy_files(from: &Path, to: &Path) -> Result<()> {
+/// Copies all files but the objects that `to` has, and those that cannot be read.
+fn copy_files(from: &Path, to: &Path) -> Result<Faults> {
     // Anything else in a backup is the operator's own, or a previous generation.
     let is_backup = from.join(BACKUP).is_dir();
     let is_data = |path: &Path| [METADATA, OBJECTS, SECURITY].iter().any(|n| path.starts_with(n));
-    let mut dirs = vec![to.to_path_buf()];
+    let (mut dirs, mut faults) = (vec![to.to_path_buf()], Faults::new());
     datadir::each_file(from, &mut |path, is_dir| {
         if is_backup && !is_data(path) {
             return Ok(());
         }
         let (old, new) = (from.join(path), to.join(path));
+        let object = path.to_str().and_then(layout::object_at).filter(|_| !is_dir);
         let copied = match is_dir {
+            false if object.is_some() && new.exists() => Ok(()),
             true => make_dir(&new),
             false => copy_file(&old, &new).and_then(|()| File::open(&new)?.sync_all()),
         };
         dirs.extend(is_dir.then(|| new.clone()));
+        // If the format file is unreadable too, the disk has failed and the restore can continue later.
+        if let Some(object) = object.filter(|_| copied.is_err())
+            && let Err(error) = fs::read(&old)
+            && fs::read(from.join(layout::FORMAT)).is_ok()
+        {
+            eprintln!("cannot read {}: {error}", old.display());
+            faults.insert(object, Health::UNREADABLE);
+            // The check reports an incomplete copy that cannot be removed.
+            let _ = fs::remove_file(&new);
+            return Ok(());
+        }
         copied.map_err(|e| {
             disk::failed(format_args!("copy {} to {}", old.display(), new.display()), &e)
         })
     })?;
-    dirs.iter().try_for_each(|dir| disk::sync_directory(dir))
+    dirs.iter().try_for_each(|dir| disk::sync_directory(dir)).map(|()| faults)
 }
 
 /// The copy is writable even if the backup was made read-only.
@@ -256,7 +328,7 @@ fn names_in(dir: &Path) -> Result<Vec<String>> {
     names.collect::<io::Result<_>>().map_err(cannot("list", dir))
 }
 
-fn make_dir(path: &Path) -> io::Result<()> {
+pub(super) fn make_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).recursive(true).create(path)
 }
 

@@ -11,8 +11,9 @@ use super::update::{Summary, object_in, objects_to_keep, receive};
 use super::{Backup as Options, generations};
 use bytes::Bytes;
 use dfs_bucket::{
-    Bucket, Catalog, Claim, Contents, EndMarker, Generation, GenerationId, GenerationWriter,
-    KeyFile, Location, Owner, Volume, object_key,
+    Bucket, CONCURRENCY, Catalog, Claim, Contents, EndMarker, Generation, GenerationId,
+    GenerationWriter, KeyFile, Location, Owner, RateLimit, Volume, is_damaged, is_unreadable,
+    object_key,
 };
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::{FileSystemId, Identity, Position};
@@ -28,12 +29,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::future::ready;
+use std::num::NonZeroU64;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::SystemTime;
-
-/// Requests in flight.
-const WINDOW: usize = 16;
 
 /// A bucket and its key file.
 pub struct Target {
@@ -88,6 +87,9 @@ impl Target {
 
     /// Adds a generation.
     pub async fn update(&self, client: &Client, options: &Options) -> Result<Summary> {
+        if let Some(rate) = options.bwlimit.and_then(NonZeroU64::new) {
+            self.bucket.set_rate_limit(RateLimit::new(rate));
+        }
         let found = Volume::open(&self.bucket, self.key_file.as_ref()).await.map_err(failure)?;
         if found.as_ref().is_some_and(|volume| volume.contents() != Contents::Backup) {
             let text = "holds the data of a server; a backup needs a prefix of its own";
@@ -110,8 +112,9 @@ impl Target {
         // Also without `--repair`, because one corrupt pack makes the whole generation unusable.
         let corrupt = writer.verify_shared().await.map_err(failure)?;
         // The objects of an unreadable generation may have a data key that is lost.
-        let is_unreadable = update.previous.is_none() && !update.catalog.generations.is_empty();
-        update.upload_objects(&files, options.repair || is_unreadable).await?;
+        let lacks_previous = update.previous.is_none() && !update.catalog.generations.is_empty();
+        update.upload_objects(&files, options.repair || lacks_previous).await?;
+        update.verify_last_copies().await?;
         let (objects, defects) = update.assess(&files);
         writer.add_database(&path).await.map_err(failure)?;
         writer.add_objects(&objects).await.map_err(failure)?;
@@ -160,14 +163,16 @@ async fn fetch_metadata(
     Metadata::of_server(to)
 }
 
-/// The catalog, and the newest generation of a backup unless its manifest is missing or corrupt.
+/// The catalog, and the newest generation of a backup unless its manifest cannot be read.
 async fn read_catalog(volume: &Volume) -> Result<(Catalog, Option<Generation>)> {
     let mut catalog = Catalog::read_with_markers(volume).await.map_err(failure)?;
     let has_newest = volume.contents() == Contents::Backup && !catalog.lacks_newest_generation();
     let last = catalog.generations.last().filter(|_| has_newest);
     let Some(id) = last else { return Ok((catalog, None)) };
     let newest = match Generation::read(volume, *id).await {
-        Err(error) if error.code == Code::BadChecksum => return Ok((catalog, None)),
+        Err(error) if error.code == Code::BadChecksum || is_unreadable(&error) => {
+            return Ok((catalog, None));
+        }
         newest => newest.map_err(failure)?,
     };
     catalog.hide_abandoned(&newest);
@@ -192,6 +197,31 @@ async fn list_objects(volume: &Volume) -> Result<BTreeSet<ObjectName>> {
     });
     listed.await.map_err(failure)?;
     Ok(objects)
+}
+
+/// Why the server's `metadata` does not continue the history of a generation, if it does not.
+fn compare(metadata: &Metadata, volume: &Volume, generation: &Generation) -> Option<String> {
+    let position = Position { start: generation.start, seq: generation.seq };
+    metadata.lacks(Identity { id: volume.file_system(), position })
+}
+
+/// The same without the newest manifest. One that exists but cannot be read must not stop the
+/// backups. That loses nothing, because all earlier generations are then kept permanently.
+async fn compare_with_earlier(
+    metadata: &Metadata,
+    volume: &Volume,
+    catalog: &Catalog,
+) -> Result<Option<String>> {
+    if catalog.generations.is_empty() || catalog.lacks_newest_generation() {
+        return Ok(Some("its newest generation is missing or corrupt".into()));
+    }
+    for id in catalog.generations.iter().rev().skip(1) {
+        match Generation::read(volume, *id).await {
+            Err(error) if is_damaged(&error) => {}
+            earlier => return Ok(compare(metadata, volume, &earlier.map_err(failure)?)),
+        }
+    }
+    Ok(None)
 }
 
 fn rule_of(generation: &Generation) -> Option<Rule> {
@@ -234,11 +264,9 @@ impl<'a> Update<'a> {
         }
         let rule = if is_new { Some(Rule::DEFAULT) } else { previous.as_ref().and_then(rule_of) };
         let objection = match &previous {
-            Some(it) => {
-                let position = Position { start: it.start, seq: it.seq };
-                metadata.lacks(Identity { id: volume.file_system(), position })
-            }
-            None => (!is_new).then(|| "its newest generation is missing or corrupt".into()),
+            Some(previous) => compare(metadata, volume, previous),
+            None if is_new => None,
+            None => compare_with_earlier(metadata, volume, &catalog).await?,
         };
         let preserved = match &previous {
             Some(previous) => previous.preserved.iter().filter_map(|id| id.parse().ok()).collect(),
@@ -312,7 +340,7 @@ impl<'a> Update<'a> {
                 .map_err(failure)
         };
         let uploads =
-            received.map_ok(upload).try_buffer_unordered(WINDOW).try_for_each(|uploaded| {
+            received.map_ok(upload).try_buffer_unordered(CONCURRENCY).try_for_each(|uploaded| {
                 if let Some((object, len)) = uploaded {
                     self.summary.new_bytes += len;
                     self.summary.repaired += u64::from(corrupt.contains(&object));
@@ -322,6 +350,14 @@ impl<'a> Update<'a> {
         Box::pin(uploads).await.inspect(|()| progress.end())
     }
 
+    /// Reads the backup's copies of the objects that the server cannot supply.
+    async fn verify_last_copies(&mut self) -> Result<()> {
+        let lost = self.snapshot.damaged.iter().filter_map(|problem| object_in(problem));
+        let corrupt = self.corrupt_objects(lost).await?;
+        self.existing.retain(|object| !corrupt.contains(object));
+        Ok(())
+    }
+
     async fn corrupt_objects(
         &self,
         objects: impl Iterator<Item = ObjectName>,
@@ -329,16 +365,14 @@ impl<'a> Update<'a> {
         let check = |object| async move {
             match self.volume.get(&object_key(object)).await {
                 Ok(_) => Ok(None),
-                Err(error) if matches!(error.code, Code::BadChecksum | Code::NotFound) => {
-                    Ok(Some(object))
-                }
+                Err(error) if is_damaged(&error) => Ok(Some(object)),
                 Err(error) => Err(failure(error)),
             }
         };
         let checks =
             stream::iter(objects.filter(|object| self.existing.contains(object))).map(check);
         checks
-            .buffer_unordered(WINDOW)
+            .buffer_unordered(CONCURRENCY)
             .try_filter_map(|corrupt| ready(Ok(corrupt)))
             .try_collect()
             .await

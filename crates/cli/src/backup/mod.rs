@@ -7,9 +7,11 @@ mod history;
 mod retention;
 mod update;
 
+use crate::args::BandwidthArg;
 use crate::mount;
 use bucket::Target;
 use clap::Args;
+use dfs_bucket::Location;
 use dfs_paths::client::Client;
 use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
 use dfs_paths::output::Output;
@@ -19,6 +21,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 
+/// The options that apply only to an update.
+const UPDATE_OPTIONS: [&str; 4] = ["repair", "force", "bwlimit", "RetentionArgs"];
+
 /// `dfs backup`
 #[derive(Clone, Debug, Args)]
 pub struct Backup {
@@ -26,15 +31,29 @@ pub struct Backup {
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
     /// Only verify the backup's checksums; needs no running server
-    #[arg(long, conflicts_with_all = ["repair", "force", "RetentionArgs"])]
+    #[arg(long, group = "of_generation", conflicts_with_all = UPDATE_OPTIONS)]
     pub verify: bool,
     /// Only list the generations and the retention rule; needs no running server
-    #[arg(long, conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
+    #[arg(long, group = "listing", conflicts_with = "verify", conflicts_with_all = UPDATE_OPTIONS)]
     pub list: bool,
-    /// With --list: print JSON
-    #[arg(long, requires = "list")]
-    #[arg(conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
+    /// Only list the files in the backup; needs no running server
+    #[arg(long, groups = ["of_generation", "listing"], conflicts_with_all = UPDATE_OPTIONS)]
+    pub files: bool,
+    /// With --verify or --files: use this generation from --list instead of the newest backup
+    #[arg(long, value_name = "NAME", requires = "of_generation")]
+    #[arg(conflicts_with = "list", conflicts_with_all = UPDATE_OPTIONS)]
+    pub generation: Option<String>,
+    /// With --files: list only this file or directory
+    #[arg(long, value_name = "PATH", requires = "files")]
+    #[arg(conflicts_with_all = ["verify", "list"], conflicts_with_all = UPDATE_OPTIONS)]
+    pub path: Option<PathBuf>,
+    /// With --list or --files: print JSON
+    #[arg(long, requires = "listing")]
+    #[arg(conflicts_with = "verify", conflicts_with_all = UPDATE_OPTIONS)]
     pub json: bool,
+    /// Limit the traffic of the backup to this many bytes per second, such as 500K or 2MB/s
+    #[arg(long, value_name = "RATE", value_parser = crate::args::rate)]
+    pub bwlimit: Option<u64>,
     /// Also verify the data already in the backup, and replace corrupt objects
     #[arg(long)]
     pub repair: bool,
@@ -46,6 +65,14 @@ pub struct Backup {
     pub key_file: Option<PathBuf>,
     #[command(flatten)]
     pub keep: RetentionArgs,
+}
+
+impl Backup {
+    /// The limit for the connection to the server. A backup into a bucket limits the bucket
+    /// instead, because it receives all metadata and uploads little of it.
+    pub fn server_limit(&self) -> BandwidthArg {
+        BandwidthArg { bwlimit: self.bwlimit.filter(|_| Location::of_path(&self.dir).is_none()) }
+    }
 }
 
 /// `dfs restore`
@@ -69,28 +96,47 @@ pub struct Restore {
 
 /// Executes `dfs-server`, which knows the format of the metadata.
 pub async fn restore(args: &Restore) -> Result<()> {
-    let (mut backup, mut words) = (args.backup.clone(), key_option(args.key_file.as_deref()));
-    match (&args.generation, Target::of(&args.backup, args.key_file.as_deref())?) {
-        (Some(name), Some(bucket)) => {
-            words.extend(["--generation".into(), bucket.find(name).await?.to_string().into()]);
-        }
-        (Some(name), None) => backup = generations::find(&args.backup, name)?,
-        (None, _) => {}
-    }
-    words.extend(["--restore".into(), backup.into(), "--data".into(), args.dir.clone().into()]);
+    let (key_file, generation) = (args.key_file.as_deref(), args.generation.as_deref());
+    let mut words = source_options("--restore", &args.backup, key_file, generation).await?;
+    words.extend(["--data".into(), args.dir.clone().into()]);
     words.extend(args.path.iter().flat_map(|path| ["--path".into(), path.into()]));
     mount::exec_program("dfs-server", &words)
 }
 
 /// Executes `dfs-server`, as [`restore`] does.
-pub fn verify(args: &Backup) -> Result<()> {
-    let mut words = key_option(args.key_file.as_deref());
-    words.extend(["--verify".into(), args.dir.clone().into()]);
+pub async fn verify(args: &Backup) -> Result<()> {
+    let (key_file, generation) = (args.key_file.as_deref(), args.generation.as_deref());
+    let words = source_options("--verify", &args.dir, key_file, generation).await?;
     mount::exec_program("dfs-server", &words)
 }
 
-fn key_option(key_file: Option<&Path>) -> Vec<OsString> {
-    key_file.into_iter().flat_map(|path| ["--key-file".into(), path.into()]).collect()
+/// Executes `dfs-server`, as [`restore`] does.
+pub async fn files(args: &Backup) -> Result<()> {
+    let (key_file, generation) = (args.key_file.as_deref(), args.generation.as_deref());
+    let mut words = vec!["list-files".into()];
+    words.extend(source_options("--backup", &args.dir, key_file, generation).await?);
+    words.extend(args.path.iter().flat_map(|path| ["--path".into(), path.into()]));
+    words.extend(args.json.then(|| "--json".into()));
+    mount::exec_program("dfs-server", &words)
+}
+
+/// The options that select a generation for `dfs-server`. `option` takes the backup.
+async fn source_options(
+    option: &str,
+    backup: &Path,
+    key_file: Option<&Path>,
+    generation: Option<&str>,
+) -> Result<Vec<OsString>> {
+    let mut words = vec![option.into(), backup.into()];
+    match (generation, Target::of(backup, key_file)?) {
+        (Some(name), Some(bucket)) => {
+            words.extend(["--generation".into(), bucket.find(name).await?.to_string().into()]);
+        }
+        (Some(name), None) => words[1] = generations::find(backup, name)?.into(),
+        (None, _) => {}
+    }
+    words.extend(key_file.into_iter().flat_map(|path| ["--key-file".into(), path.into()]));
+    Ok(words)
 }
 
 /// Prints the generations of a backup.
@@ -113,7 +159,7 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
     let summary = joined(update.await)?;
     let mut complaints = ErrorReporter::new();
     for problem in summary.problems {
-        let hint = "`dfs scrub` names the affected files";
+        let hint = "`dfs scrub` names all affected files";
         complaints.add(Failure::new("damaged at the server", problem).hint(hint))?;
     }
     if summary.omitted > 0 {

@@ -23,12 +23,15 @@ use std::fs::{self, File};
 use std::io::{BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// Most objects that are staged before they are installed together.
 const STAGED_MAX: usize = 128;
 /// The same in bytes, so that an interrupted run keeps most of its work.
 const STAGED_BYTES_MAX: usize = 256 << 20;
+/// The same in time, for a slow link.
+const STAGED_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The result of an update.
 #[derive(Default)]
@@ -203,9 +206,15 @@ impl Update<'_> {
         if self.receive(&file, &mut out, &Progress::none())? == 0 {
             return Ok(None);
         }
-        let mut delta = BufReader::new(File::open(&delta.temp).at_path(&delta.temp)?);
+        let open = || File::open(&delta.temp).map(BufReader::new).at_path(&delta.temp);
+        // A patched clone shares its unchanged pages with the generations.
+        if let Some(clone) = self.directory.stage_clone(layout::METADATA)?
+            && old.patch_copy(&mut open()?, &clone.temp).is_ok()
+        {
+            return Ok(Some(clone));
+        }
         let (new, _) = self.directory.create(layout::METADATA)?;
-        Ok(old.apply_delta(&mut delta, &new.temp).is_ok().then_some(new))
+        Ok(old.apply_delta(&mut open()?, &new.temp).is_ok().then_some(new))
     }
 
     /// Writes the next requested file to `out` and returns its length.
@@ -236,20 +245,23 @@ impl Update<'_> {
         }
         self.snapshot.request(wanted.iter().map(|(number, ..)| *number).collect());
         let progress = Progress::with_total(wanted.iter().map(|(.., file)| file.bytes).sum());
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        let (mut batch, mut batch_bytes, mut began) = (Vec::new(), 0, Instant::now());
         let fetched = wanted.into_iter().try_for_each(|(_, object, file)| {
             let mut bytes = Vec::new();
             self.receive(file, &mut bytes, &progress)?;
             batch.extend(self.stage_object(object, &bytes)?);
             batch_bytes += bytes.len();
-            if batch.len() >= STAGED_MAX || batch_bytes >= STAGED_BYTES_MAX {
-                batch_bytes = 0;
+            let is_full = batch.len() >= STAGED_MAX || batch_bytes >= STAGED_BYTES_MAX;
+            if is_full || began.elapsed() >= STAGED_TIME_MAX {
                 self.directory.install(batch.drain(..))?;
+                (batch_bytes, began) = (0, Instant::now());
             }
             Ok(())
         });
         progress.end();
-        fetched.and_then(|()| self.directory.install(batch))
+        // Also after a failure, so that the next run has less to fetch.
+        let installed = self.directory.install(batch);
+        fetched.and(installed)
     }
 
     /// Returns the staged file if the object is intact. A corrupt one never replaces a copy.

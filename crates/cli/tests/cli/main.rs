@@ -4,6 +4,7 @@ mod attributes;
 mod backup;
 mod backup_generations;
 mod backup_paths;
+mod backup_recovery;
 mod backup_safety;
 mod certificates;
 mod cluster;

@@ -1,5 +1,6 @@
 //! Maintenance calls: consistency checks, garbage collection and backup snapshots.
 
+use super::bandwidth::Pacers;
 use super::connection::{Connection, body, decode, next_reply};
 use super::data::check;
 use super::with_grace_retries;
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use dfs_core::limits::MESSAGE_MAX;
 use dfs_proto::v1::care_client::CareClient;
 use dfs_proto::v1::{BackupFile, BackupRep, BackupReq, CheckRep, CheckReq, CleanRep, CleanReq};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,6 +27,7 @@ const COMPLETION_WAIT: Duration = Duration::from_secs(10);
 pub struct Snapshot {
     requests: mpsc::Sender<BackupReq>,
     replies: Streaming<BackupRep>,
+    pacers: Arc<Pacers>,
     /// All files of the snapshot. Requests identify a file by its index in this list.
     pub files: Vec<BackupFile>,
     /// Descriptions of the data that is missing or corrupt on the server.
@@ -57,6 +60,7 @@ impl Check {
 /// The maintenance calls of a client.
 pub struct Maintenance<'a> {
     pub(super) connection: &'a Connection,
+    pub(super) pacers: &'a Arc<Pacers>,
 }
 
 impl Maintenance<'_> {
@@ -96,6 +100,7 @@ impl Maintenance<'_> {
             let mut snapshot = Snapshot {
                 requests,
                 replies,
+                pacers: self.pacers.clone(),
                 files: Vec::new(),
                 damaged: Vec::new(),
                 omitted: Vec::new(),
@@ -166,6 +171,7 @@ impl Snapshot {
     pub async fn part(&mut self) -> Result<Part> {
         let BackupRep { data, crc, end, .. } = self.next().await.about("backup")?;
         check(&data, crc).about("backup")?;
+        self.pacers.down.pace(data.len()).await;
         Ok(Part { data, end })
     }
 }

@@ -186,7 +186,7 @@ impl Client {
 
     /// Consistency checks, garbage collection and backups.
     pub fn maintenance(&self) -> Maintenance<'_> {
-        Maintenance { connection: &self.connection }
+        Maintenance { connection: &self.connection, pacers: &self.transfers.pacers }
     }
 
     /// Snapshots, versions, the trash and quotas.

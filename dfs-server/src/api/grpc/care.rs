@@ -17,6 +17,7 @@ use dfs_proto::backup::delta::{DIGESTS_BYTES_MAX, Database};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::care_server::Care;
 use dfs_proto::v1::*;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -136,8 +137,11 @@ impl Services {
             if request.delta {
                 Box::pin(send_delta(&backup, std::mem::take(&mut digests), &replies)).await?;
             }
-            for number in request.files {
-                send_file(&backup, number, &replies).await?;
+            let opened = stream::iter(request.files).map(|number| Box::pin(backup.open(number)));
+            let mut opened = opened.buffered(backup.read_ahead());
+            while let Some((file, damage)) = opened.try_next().await? {
+                let damaged = Box::pin(backup.with_paths(&self.server, Vec::from_iter(damage)));
+                send_file(file, damaged.await, &replies).await?;
             }
         }
         Ok(())
@@ -342,14 +346,17 @@ async fn send_delta(backup: &Backup, digests: Vec<u8>, replies: &Replies<BackupR
     replies.send(BackupRep { end: true, ..BackupRep::default() }).await
 }
 
-async fn send_file(backup: &Backup, number: u64, replies: &Replies<BackupRep>) -> Result<()> {
-    let (mut file, damage) = Box::pin(backup.open(number)).await?;
+async fn send_file(
+    mut file: Box<dyn Read + Send>,
+    damaged: Vec<String>,
+    replies: &Replies<BackupRep>,
+) -> Result<()> {
     loop {
         let mut data = Vec::with_capacity(CHUNK);
         let read = file.by_ref().take(CHUNK as u64).read_to_end(&mut data);
         read.map_err(|e| crate::storage::disk::failed("read a file of the backup", &e))?;
         let (crc, end) = (crc32c::crc32c(&data), data.len() < CHUNK);
-        let damaged = if end { damage.iter().cloned().collect() } else { Vec::new() };
+        let damaged = if end { damaged.clone() } else { Vec::new() };
         let data = data.into();
         replies.send(BackupRep { data, crc, end, damaged, ..BackupRep::default() }).await?;
         if end {

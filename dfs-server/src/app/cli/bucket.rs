@@ -42,15 +42,15 @@ pub(super) struct BucketArguments {
     /// Take the bucket over from the server with this number, which a restore or the log names
     #[arg(long, value_name = "N", requires = "bucket")]
     adopt: Option<u64>,
-    /// Set by `dfs restore --generation`.
-    #[arg(long, hide = true, requires = "restore")]
+    /// Set by `--generation` of `dfs restore` and `dfs backup --verify`.
+    #[arg(long, hide = true)]
     generation: Option<GenerationId>,
 }
 
 impl BucketArguments {
     /// The bucket that a backup argument names; `None` for a local directory.
     pub(super) fn source(&mut self, backup: &Path) -> Result<Option<Source>, String> {
-        let (key_file, generation) = (self.key_file.take(), self.generation);
+        let (key_file, generation) = (self.key_file.take(), self.generation.take());
         match Location::of_path(backup).transpose()? {
             Some(location) => Ok(Some(Source { location, key_file, generation })),
             None if key_file.is_none() && generation.is_none() => Ok(None),
@@ -59,6 +59,9 @@ impl BucketArguments {
     }
 
     pub(super) fn into_options(self) -> Result<Option<BucketOptions>, String> {
+        if self.generation.is_some() {
+            return Err("--generation requires --restore or --verify".into());
+        }
         let Some(url) = self.bucket else {
             let text = "--key-file requires --bucket: the data directory is not encrypted";
             return self.key_file.map_or(Ok(None), |_| Err(text.into()));
