@@ -354,6 +354,8 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
             "/sbin/mount.fuse.dfs",
             "/sbin/umount.fuse.dfs",
             "/usr/local/lib/systemd/system/dfs-server.service",
+            "/usr/local/lib/systemd/system/dfs-backup.service",
+            "/usr/local/lib/systemd/system/dfs-backup.timer",
             "/usr/local/lib/systemd/system/dfs-mount@.service",
             "/usr/local/lib/systemd/user/dfs-sync@.service",
             "/usr/local/share/dfs/alerts.yml",
@@ -366,8 +368,12 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
             assert!(Path::new("/usr/local/share").join(file).is_file(), "{file}: {message}");
         }
         let verify = "! command -v systemd-analyze || systemd-analyze verify --man=no";
-        let found = shell::script(STEP, &system.open, &format!("{verify} {} 2>&1", files[6]));
-        assert!(!found.contains("dfs-server.service:"), "{found}");
+        let units = files[6..9].join(" ");
+        let found = shell::script(STEP, &system.open, &format!("{verify} {units} 2>&1"));
+        assert!(
+            !found.contains("dfs-server.service:") && !found.contains("dfs-backup."),
+            "{found}"
+        );
         let server = w.server();
         let p = point(w, "p");
         let (source, path) = (server.source(), p.path.display());
