@@ -171,6 +171,8 @@ def test_backup_guide(network: Network) -> None:
     assert "--keep-monthly 12" in listing
     generation = re.search(r"generations/(\S+)", listing)
     assert generation
+    [files] = page.section("Find a file in a generation")
+    assert "/docs/report.txt" in server.run(files, {"2026-03-01T020000Z": generation[1]})[-1]
 
     [restore] = page.section("Restore")
     spare = network.installed("spare")
