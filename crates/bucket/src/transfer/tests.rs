@@ -56,10 +56,12 @@ impl Relay {
             *most = (*most).max(*now);
         };
         count(isize::from(len > PACKET));
+        // The link's latency, on the paused clock.
         sleep(self.round_trip).await;
         for start in (0..len).step_by(self.turn).filter(|_| len > PACKET) {
             let _link = self.link.lock().await;
             for _ in (start..len.min(start + self.turn)).step_by(PACKET) {
+                // The transmission time.
                 sleep(Duration::from_secs_f64(PACKET as f64 / self.bytes_per_s as f64)).await;
                 arrived();
             }
@@ -204,6 +206,7 @@ async fn short_failure_of_all_objects_makes_none_unreadable() {
     put_all(&bucket, 2, 10).await;
     *relay.failing.lock() = Some(("objects/", Code::Unavailable));
     let recover = async {
+        // The length of the fault, on the paused clock.
         sleep(ms(15_000)).await;
         *relay.failing.lock() = None;
     };
@@ -218,6 +221,7 @@ async fn rate_limit_is_shared_and_saves_no_credit_during_a_pause() {
         let began = Instant::now();
         join_all((0..10).map(async |_| limit.clone().wait(500).await)).await;
         assert!((ms(4900)..=ms(5010)).contains(&began.elapsed()), "{:?}", began.elapsed());
+        // The pause, which must not allow a burst.
         sleep(ms(60_000)).await;
     }
 }

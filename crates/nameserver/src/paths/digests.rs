@@ -1,4 +1,4 @@
-//! Computes the block digests of stored data, one stripe at a time.
+//! Computes the block digests of stored data, stripe by stripe.
 
 use super::{HeldVersion, Paths};
 use dfs_core::Result;
@@ -6,6 +6,7 @@ use dfs_core::extent::{Extent, ObjectName, Source, plan};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
 use dfs_proto::blocks::Digest;
+use futures_util::{StreamExt, stream};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::num::NonZeroUsize;
@@ -62,16 +63,25 @@ impl Digests {
     /// The next digests; `None` after the last.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Digest>>> {
         let mut page = Vec::new();
-        for stripe in self.rest.cut(STRIPE_UNIT).take(PAGE_STRIPES) {
-            page.extend(match self.of_stripe(stripe).await {
+        let stripes = Vec::from_iter(self.rest.cut(STRIPE_UNIT).take(PAGE_STRIPES));
+        let objects = &self.paths.server.objects;
+        let permits = Vec::from_iter((1..stripes.len()).map_while(|count| objects.overlap(count)));
+        let reads = Vec::from_iter(stripes.iter().map(|stripe| self.of_stripe(*stripe)));
+        let mut results = stream::iter(reads).buffered(1 + permits.len());
+        let mut end = self.rest.start;
+        for stripe in &stripes {
+            let Some(result) = results.next().await else { break };
+            page.extend(match result {
                 Err(error) if self.is_for_reuse => {
                     tracing::debug!(%error, "an upload cannot keep a part of the old data");
                     vec![UNREADABLE; stripe.len().div_ceil(self.block) as usize]
                 }
                 digests => digests?,
             });
-            self.rest.start = stripe.end;
+            end = stripe.end;
         }
+        drop(results);
+        self.rest.start = end;
         Ok((!page.is_empty()).then_some(page))
     }
 

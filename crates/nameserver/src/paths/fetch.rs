@@ -12,10 +12,12 @@ use dfs_core::file_lock::Token;
 use dfs_core::limits::{BATCH_BYTES, CHUNK, INLINE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
 
 /// The interval between the permission checks of a download.
 #[doc(hidden)]
@@ -86,6 +88,49 @@ impl HeldVersion {
             }
         }
         plan(rest, Range::new(off.min(end), end))
+    }
+}
+
+type ExtentRead = JoinHandle<Result<Vec<Piece>>>;
+
+/// The reads of later extents of a download, which overlap with the current one.
+#[derive(Default)]
+struct ReadAhead {
+    /// The reads in order, each with the index of its extent.
+    reads: VecDeque<(usize, ExtentRead, OwnedSemaphorePermit)>,
+    /// The index of the first extent that was not considered yet.
+    next: usize,
+}
+
+impl ReadAhead {
+    /// Begins as many reads of the extents after `current` as are permitted.
+    fn fill(&mut self, paths: &Paths, extents: &[Extent], current: usize) {
+        self.next = self.next.max(current + 1);
+        while let Some(extent) = extents.get(self.next) {
+            if let Source::Object(name, off) = extent.source {
+                let Some(permit) = paths.server.objects.overlap(self.reads.len() + 1) else {
+                    return;
+                };
+                let (paths, len) = (paths.clone(), extent.range.len());
+                let read = async move { paths.part_of_object(name, off, len).await };
+                self.reads.push_back((self.next, dfs_threads::spawn(read), permit));
+            }
+            self.next += 1;
+        }
+    }
+
+    /// The result for the extent `current`, if it was read ahead.
+    async fn take(&mut self, current: usize) -> Option<Result<Vec<Piece>>> {
+        let (_, read, _) = self.reads.front_mut().filter(|(index, ..)| *index == current)?;
+        let result = read.await.ok();
+        self.reads.pop_front();
+        result
+    }
+}
+
+impl Drop for ReadAhead {
+    fn drop(&mut self) {
+        self.reads.iter().for_each(|(_, read, _)| read.abort());
     }
 }
 
@@ -258,15 +303,21 @@ impl Paths {
         to: &mpsc::Sender<Result<Piece>>,
         lock: Option<(Token, User)>,
     ) -> Result<()> {
-        for extent in plan(&held.version.extents, held.version.range) {
+        let extents = plan(&held.version.extents, held.version.range);
+        let mut ahead = ReadAhead::default();
+        for (index, extent) in extents.iter().enumerate() {
+            ahead.fill(self, &extents, index);
             let len = extent.range.len();
-            let pieces = match extent.source {
+            let pieces = match &extent.source {
                 Source::Hole => vec![Piece::Hole(len)],
                 Source::Inline(bytes) => {
                     let piece = |piece| Piece::Data(bytes.slice_ref(piece), None);
                     bytes.chunks(CHUNK).map(piece).collect()
                 }
-                Source::Object(name, off) => self.part_of_object(name, off, len).await?,
+                Source::Object(name, off) => match ahead.take(index).await {
+                    Some(pieces) => pieces?,
+                    None => self.part_of_object(*name, *off, len).await?,
+                },
             };
             for piece in pieces {
                 // The holder of a lock has the file open.
@@ -292,7 +343,18 @@ impl Paths {
         off: u64,
         len: u64,
     ) -> Result<Vec<Piece>> {
-        let chunks = self.server.objects.read_chunks(name, off, len).await;
+        let objects = &self.server.objects;
+        let chunks = loop {
+            match objects.read_chunks(name, off, len).await {
+                // Another read is still fetching the object over a slow link.
+                Err(FsError { code: Code::Retry(pause), .. })
+                    if objects.bucket().is_some_and(|bucket| bucket.is_working()) =>
+                {
+                    sleep(pause).await
+                }
+                chunks => break chunks,
+            }
+        };
         // The object is held, so it was not collected. `NotFound` would say that the file is gone.
         let chunks = chunks.map_err(|error| match error.code {
             Code::NotFound => FsError::new(Code::Io, "part of its data is lost; run `dfs health`"),

@@ -19,7 +19,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 
 /// The file stores of a cluster, as the name server reads and writes them.
@@ -94,6 +94,12 @@ impl Objects {
     /// The bucket, if there is one.
     pub fn bucket(&self) -> Option<&BucketObjects> {
         self.bucket.as_ref()
+    }
+
+    /// Lets a file that has `running` objects in transfer begin another one, and keep it in memory
+    /// until the permit is dropped. Only a bucket is so far away that this pays.
+    pub fn overlap(&self, running: usize) -> Option<OwnedSemaphorePermit> {
+        self.bucket.as_ref()?.overlap(running)
     }
 
     /// The bytes of all reads and of all writes so far, including failed ones.

@@ -11,7 +11,7 @@ use dfs_core::extent::{self, Extent, ObjectName, Segment, Segmenter};
 use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
@@ -48,8 +48,10 @@ pub struct UploadStream<'a> {
     extents: Vec<Extent>,
     /// The objects that the client has yet to write to the file stores, with their lengths.
     reserved: BTreeMap<ObjectName, u64>,
-    /// The in-flight object write, which overlaps with receiving the next stripe.
-    writing: Option<JoinHandle<Result<()>>>,
+    /// The in-flight object writes, which overlap with receiving the next stripe.
+    writing: VecDeque<JoinHandle<Result<()>>>,
+    /// The error of a failed write. The extents then name an object that does not exist.
+    failure: Option<FsError>,
     /// The length and the extents of the data that [`keep`](Self::keep) refers to.
     base: (u64, Arc<[Extent]>),
     has_kept: bool,
@@ -76,7 +78,8 @@ impl<'a> UploadStream<'a> {
             segmenter: Segmenter::default(),
             extents: Vec::new(),
             reserved: BTreeMap::new(),
-            writing: None,
+            writing: VecDeque::new(),
+            failure: None,
             base: (0, Arc::default()),
             has_kept: false,
             charge: None,
@@ -294,15 +297,39 @@ impl<'a> UploadStream<'a> {
     }
 
     async fn start_write(&mut self, name: ObjectName, bytes: Bytes) -> Result<()> {
-        self.written().await?;
-        self.writing = Some(Box::pin(self.uploads.start_write(name, bytes)).await?);
+        let mut permit = None;
+        while let Some(oldest) = self.writing.front() {
+            if !oldest.is_finished() {
+                permit = self.state.objects.overlap(self.writing.len());
+                if permit.is_some() {
+                    break;
+                }
+            }
+            self.oldest_written().await?;
+        }
+        let write = Box::pin(self.uploads.start_write(name, bytes, permit)).await?;
+        self.writing.push_back(write);
         Ok(())
     }
 
-    /// Waits for the in-flight object write.
+    async fn oldest_written(&mut self) -> Result<()> {
+        if let Some(oldest) = self.writing.front_mut() {
+            let interrupted = |_| FsError::new(Code::Io, "the disk task was interrupted");
+            let written = oldest.await.map_err(interrupted).and_then(|written| written);
+            self.writing.pop_front();
+            self.failure = self.failure.take().or(written.err());
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Waits for all in-flight object writes.
     async fn written(&mut self) -> Result<()> {
-        let Some(writing) = self.writing.take() else { return Ok(()) };
-        writing.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
+        loop {
+            self.oldest_written().await?;
+            if self.writing.is_empty() {
+                return Ok(());
+            }
+        }
     }
 
     /// Stores the rest of the data, and waits until all objects are written.

@@ -17,6 +17,7 @@ use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -290,15 +291,16 @@ impl UploadManager {
         make_room_at_stores(&self.state).await
     }
 
-    /// Starts to write an object, after freeing space for it.
+    /// Starts to write an object, after freeing space for it. The `permit` ends with the write.
     pub(super) async fn start_write(
         &self,
         name: ObjectName,
         bytes: Bytes,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<JoinHandle<Result<()>>> {
         let (admission, state) = (self.admit(name, bytes.len() as u64).await?, self.state.clone());
         Ok(dfs_threads::spawn(async move {
-            let (_admission, began) = (admission, Instant::now());
+            let (_admission, _permit, began) = (admission, permit, Instant::now());
             loop {
                 match state.objects.write(name, bytes.clone()).await {
                     // Other writes have taken the space.

@@ -15,7 +15,7 @@ use super::{OBJECT_MAX, ObjectStore};
 use crate::disk::Space;
 use bytes::Bytes;
 use cache::Cache;
-use dfs_bucket::{Volume, object_key};
+use dfs_bucket::{CONCURRENCY, Volume, is_unreadable, object_key};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_threads::Threads;
@@ -25,12 +25,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore, oneshot};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 use upkeep::Findings;
 
 /// Most objects that are in transfer or wait for the cache.
-const TRANSFERS_MAX: usize = 32;
+const TRANSFERS_MAX: usize = 2 * CONCURRENCY;
+/// Most objects that one file transfers beside its first.
+const OVERLAP_MAX: usize = 7;
 /// The wait for another transfer of the same object. A client repeats a read after 10 s.
 const TURN_WAIT: Duration = Duration::from_secs(8);
 /// The pause after which a client repeats a call that the bucket has failed.
@@ -60,6 +62,8 @@ struct Shared {
     capacity: Option<u64>,
     threads: Threads,
     transfers: Semaphore,
+    /// Bounds the memory for overlapping the transfers of all files.
+    overlaps: Arc<Semaphore>,
     turns: Mutex<BTreeMap<ObjectName, Weak<AsyncMutex<()>>>>,
     findings: Mutex<Findings>,
     /// Held by listings, deletions and uploads of local objects. True after the first listing.
@@ -82,6 +86,7 @@ impl BucketObjects {
             capacity: limits.capacity,
             threads,
             transfers: Semaphore::new(TRANSFERS_MAX),
+            overlaps: Arc::new(Semaphore::new(CONCURRENCY)),
             turns: Mutex::default(),
             findings: Mutex::default(),
             is_listed: AsyncMutex::new(false),
@@ -118,6 +123,16 @@ impl BucketObjects {
         Space { total, free, available: free }
     }
 
+    /// Whether the last requests have succeeded, so that a `Retry` only means a slow transfer.
+    pub fn is_working(&self) -> bool {
+        self.volume().is_ok_and(|volume| volume.bucket().traffic().failure.is_none())
+    }
+
+    /// See [`Objects::overlap`](super::Objects::overlap).
+    pub(super) fn overlap(&self, running: usize) -> Option<OwnedSemaphorePermit> {
+        (running <= OVERLAP_MAX).then(|| self.0.overlaps.clone().try_acquire_owned().ok())?
+    }
+
     /// The length of an object that is known to be in the bucket, if that is known too.
     pub(super) fn known_len(&self, name: ObjectName) -> Result<Option<u64>> {
         Ok(self.0.inventory.get(name)?.and_then(|stored| stored.len))
@@ -149,14 +164,14 @@ impl BucketObjects {
         }
     }
 
-    /// Reads an object from the bucket, past the cache. Fails with `NotFound`, `BadChecksum`, or
-    /// `Retry` if the bucket fails.
+    /// Reads an object from the bucket, past the cache. Fails with `NotFound`, `BadChecksum`, `Io`
+    /// if it [`is_unreadable`], or `Retry` if the bucket fails.
     pub async fn download(&self, name: ObjectName) -> Result<Bytes> {
         let content = self.volume()?.get(&object_key(name)).await.map_err(for_client);
         let noted = match &content {
             Ok(content) => self.confirm(name, content.len() as u64, None).await,
             Err(error) if error.code == Code::NotFound => self.forget(name).await,
-            Err(error) if error.code == Code::BadChecksum => {
+            Err(error) if error.code == Code::BadChecksum || is_unreadable(error) => {
                 self.0.cache.pin(name);
                 self.on_disk(move |shared| shared.inventory.distrust(name)).await
             }
@@ -187,7 +202,12 @@ impl BucketObjects {
             return Err(FsError::new(Code::Invalid, format!("object {text} has {len} bytes")));
         }
         let write = move |this: BucketObjects| async move {
-            if this.0.inventory.get(name)?.is_some() {
+            if let Some(stored) = this.0.inventory.get(name)? {
+                // On a slow link, a download would make the client repeat its write again.
+                let cached = this.on_disk(move |shared| shared.local.read_whole(name)).await;
+                if stored.cached_file.is_some() && cached.is_ok_and(|cached| cached == content) {
+                    return Ok((content, false));
+                }
                 match this.download(name).await {
                     Ok(old) if old == content => return Ok((content, false)),
                     Ok(_) => {
@@ -290,6 +310,7 @@ fn retry(why: impl Into<String>) -> FsError {
 fn for_client(error: FsError) -> FsError {
     match error.code {
         Code::NotFound | Code::BadChecksum => error,
+        _ if is_unreadable(&error) => error,
         _ => retry(error.message),
     }
 }

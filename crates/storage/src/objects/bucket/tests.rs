@@ -103,6 +103,30 @@ async fn outage_is_neither_a_loss_nor_a_success() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn regression_unreadable_object_fails_its_read_and_keeps_its_cached_copy() {
+    let it = Fixture::new().await;
+    it.write([1, 2, 3]).await;
+    for key in it.memory.values.lock().keys() {
+        if key.ends_with("objects/2.1.0") || key.ends_with("objects/2.2.0") {
+            it.memory.set_unreadable(key);
+        }
+    }
+    assert!(is_unreadable(&it.objects.read_whole(name(1)).await.unwrap_err()));
+    assert!(is_unreadable(&it.bucket.download(name(2)).await.unwrap_err()));
+    assert!(it.bucket.content_len(name(1)).await.is_err(), "it must not count as absent");
+    it.write(4..9).await;
+    assert_eq!(it.objects.read_whole(name(2)).await, Ok(content(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_write_does_not_download_its_object() {
+    let it = Fixture::new().await;
+    let before = it.gets();
+    it.write([1, 1]).await;
+    assert_eq!(it.gets(), before);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_copy_is_not_evicted_until_it_is_uploaded() {
     let it = Fixture::new().await;
     let plain = Objects::new(it.objects.local().clone(), None, it.bucket.0.threads);
