@@ -173,7 +173,7 @@ impl Mirror {
         match generation.verify_sample(&self.volume, &catalog, self.sample_round()).await {
             Err(error) if is_damaged(&error) => {
                 self.confirm_owner().await?;
-                tracing::error!(%error, "the metadata in the bucket is damaged and is copied again");
+                tracing::error!(%error, "damaged metadata in the bucket is copied again");
                 self.progress.lock().has_found_damage = true;
                 self.lose_base();
                 Ok(())

@@ -78,8 +78,9 @@ fn regression_update_shares_no_corrupt_metadata() {
     world::run(LIMIT, |w| {
         let (site, server) = (Site::start(w), w.server_builder().start());
         site.sh(&server, &format!("seq 99999 >file; dfs put file /file; dfs backup {BACKUP}"));
-        // The last pack lists the objects, which do not change.
-        let pack = site.s3.keys("/packs/").pop().unwrap();
+        // The smallest pack lists the objects, which do not change.
+        let packs = site.s3.keys("/packs/").into_iter();
+        let pack = packs.min_by_key(|key| site.s3.get(key).unwrap().len()).unwrap();
         site.s3.put(&pack, &[7; 1000]);
         let said = site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup --verify {BACKUP}"));
         assert!(said.contains("1 corrupt objects"), "{said}");
