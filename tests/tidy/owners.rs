@@ -203,6 +203,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/content/tokens/mapped.rs",
             "crates/storage/src/metadata/logged/recovery.rs",
             "crates/storage/src/metadata/rows.rs",
+            "dfs-server/src/maintenance/staging.rs",
             "crates/core/src/identity.rs",
             "dfs-server/src/storeserver/names.rs",
             "dfs-fuse/src/cache/location.rs",

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Objects in a bucket that are read ahead. Fewer than the bucket allows, to leave room for clients.
+/// Objects in a bucket that are read ahead. The other requests are left for clients.
 const READ_AHEAD: usize = CONCURRENCY / 2;
 /// Most searches for the paths of damaged files in one backup, because each scans all names.
 const SEARCHES_MAX: usize = 100;

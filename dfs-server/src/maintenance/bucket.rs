@@ -350,7 +350,7 @@ fn is_corrupt(error: &FsError) -> bool {
     error.code == Code::BadChecksum || is_unreadable(error)
 }
 
-/// Whether the same command may succeed later: after an outage, or with more space or new credentials.
+/// Whether the same command may succeed after an outage, or with space or new credentials.
 fn may_pass(error: &FsError) -> bool {
     matches!(error.code, Code::Unavailable | Code::Retry(_) | Code::NoSpace | Code::AccessDenied)
 }

@@ -295,7 +295,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<Faults> {
             false => copy_file(&old, &new).and_then(|()| File::open(&new)?.sync_all()),
         };
         dirs.extend(is_dir.then(|| new.clone()));
-        // If the format file is unreadable too, the disk has failed and the restore can continue later.
+        // If the format file is unreadable too, the whole disk has failed.
         if let Some(object) = object.filter(|_| copied.is_err())
             && let Err(error) = fs::read(&old)
             && fs::read(from.join(layout::FORMAT)).is_ok()

@@ -1,5 +1,5 @@
-//! Restores and backups with an unreadable object, an interruption or a slow link. MinIO has its own
-//! checksums, so it refuses an object that is corrupt on its disk.
+//! Restores and backups with an unreadable object, an interruption or a slow link. MinIO has its
+//! own checksums, so it refuses an object that is corrupt on its disk.
 
 use super::gateway::Mode;
 use super::site::{LIMIT, STEP, Site};
