@@ -72,7 +72,7 @@ impl Database {
             if is_table {
                 let name = quote(&name);
                 let select = connection.prepare(&format!("SELECT * FROM {name}"))?;
-                let columns = select.column_names().into_iter().map(quote).collect();
+                let columns = select.column_names().map(quote).collect();
                 tables.push((name, columns));
                 tables_sql += &sql;
             } else {
