@@ -16,7 +16,7 @@ pub struct Table {
 /// The bandwidth option of a command.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct BandwidthArg {
-    /// Limit file data to this many bytes per second in each direction, such as 500K or 2MB/s
+    /// Limit file data to this many bytes per second in each direction, such as 500K or 2MB/s; 0: no limit
     #[arg(long, value_name = "RATE", value_parser = rate)]
     pub bwlimit: Option<u64>,
 }

@@ -3,7 +3,8 @@
 
 use super::extract;
 use super::listing::Listing;
-use super::restore::{Faults, Restored, cannot, examine, open_objects, private_directory};
+use super::private_directory::PrivateDirectory;
+use super::restore::{Faults, Restored, cannot, examine, open_objects};
 use super::staging::{Staging, WorkDirectory};
 use super::storage::Storage;
 use crate::storage::datadir::{self, DataDir};
@@ -64,7 +65,7 @@ pub fn run(source: &Source, action: &Action) -> Result<bool> {
     let (runtime, bucket, key_file) = connect(source)?;
     let open = || runtime.block_on(open(&bucket, key_file.as_ref(), source.generation));
     match action {
-        Action::Verify => Ok(runtime.block_on(Box::pin(open()?.verify()))?.print("were verified")),
+        Action::Verify => verify(&runtime, open()?),
         Action::Restore(to) => restore(&runtime, source, &open()?, to),
         Action::Extract(path, to) => runtime.block_on(Box::pin(open()?.extract(path, to))),
         Action::RotateKey(later) => {
@@ -86,7 +87,7 @@ pub fn run(source: &Source, action: &Action) -> Result<bool> {
 pub(crate) fn list(source: &Source, listing: &Listing) -> Result<bool> {
     let (runtime, bucket, key_file) = connect(source)?;
     let reader = runtime.block_on(open(&bucket, key_file.as_ref(), source.generation))?;
-    let temp = private_directory()?;
+    let temp = PrivateDirectory::new()?;
     let (store, problem) = runtime.block_on(reader.load(&temp.path().join(datadir::META), None))?;
     listing.print(&store, problem)
 }
@@ -110,9 +111,25 @@ async fn open(
     }
 }
 
+fn verify(runtime: &Runtime, reader: Reader) -> Result<bool> {
+    let volume = reader.volume.clone();
+    let verified = runtime.block_on(Box::pin(reader.verify()))?;
+    let (is_intact, location) = (verified.print("were verified"), volume.bucket().location());
+    match volume.contents() {
+        _ if is_intact => {}
+        Contents::FileSystem => eprintln!("hint: `dfs scrub` rewrites what the server has intact"),
+        Contents::Backup if verified.lacks_data() => {
+            eprintln!("hint: `dfs backup --repair {location}` copies it from the server");
+        }
+        Contents::Backup => {}
+    }
+    Ok(is_intact)
+}
+
 fn restore(runtime: &Runtime, source: &Source, reader: &Reader, to: &Path) -> Result<bool> {
     // Within a volume, the name of an object determines its content in every generation.
-    let data = DataDir::begin_restore(to, &format!("bucket volume {:016x}", reader.volume.id()))?;
+    let name = format!("{} (volume {:016x})", source.location, reader.volume.id());
+    let data = DataDir::begin_restore(to, &name)?;
     let restored = runtime.block_on(Box::pin(reader.restore(&data))).map_err(resumable)?;
     let is_intact = restored.print_restored(to)?;
     if reader.volume.contents() == Contents::FileSystem {
@@ -124,6 +141,8 @@ fn restore(runtime: &Runtime, source: &Source, reader: &Reader, to: &Path) -> Re
             source.location,
             String::from_iter(key)
         );
+    } else {
+        restored.print_recovery(&source.location.to_string());
     }
     Ok(is_intact)
 }
@@ -147,7 +166,14 @@ impl Reader {
             volume.require_current_keys(&catalog).await?;
         }
         let Some(id) = id.or(catalog.generations.last().copied()) else {
-            fail!(NotFound, "{location} has no complete copy of the metadata");
+            let cause = match volume.contents() {
+                Contents::Backup if catalog.is_new_backup(false) => ": no backup has finished yet",
+                Contents::FileSystem if !catalog.lacks_newest_generation() => {
+                    ": its server has not finished the first copy yet"
+                }
+                _ => "",
+            };
+            fail!(NotFound, "{location} has no complete copy of the metadata{cause}");
         };
         let generation = Generation::read(&volume, id).await.map_err(replaced)?;
         Ok(Reader { volume, catalog, generation, wants_newest })
@@ -261,7 +287,7 @@ impl Reader {
     }
 
     async fn verify(self) -> Result<Restored> {
-        let temp = private_directory()?;
+        let temp = PrivateDirectory::new()?;
         let (store, problem) = self.load(&temp.path().join(datadir::META), None).await?;
         let is_complete = self.volume.has_both_descriptors().await?;
         let problem = problem.or((!is_complete).then_some(ONE_DESCRIPTOR));
@@ -275,7 +301,7 @@ impl Reader {
         // The metadata has the small files of all users, so it stays away from the destination.
         let packs = WorkDirectory::open(&std::env::temp_dir(), "packs", &self.volume, to)?;
         let extracted = async {
-            let temp = private_directory()?;
+            let temp = PrivateDirectory::new()?;
             let database = temp.path().join(datadir::META);
             let (store, problem) = self.load(&database, Some(&packs.path)).await?;
             staging
@@ -356,12 +382,16 @@ fn may_pass(error: &FsError) -> bool {
 }
 
 fn resumable(error: FsError) -> FsError {
-    let hint = if may_pass(&error) { "; repeat the command to continue" } else { "" };
-    FsError::new(error.code, error.message + hint)
+    if may_pass(&error) { with_advice(&error, "repeat the command to continue") } else { error }
+}
+
+/// The text of a provider may end with a period.
+fn with_advice(error: &FsError, advice: &str) -> FsError {
+    FsError::new(error.code, format!("{}; {advice}", error.message.trim_end_matches('.')))
 }
 
 /// If `error` says that the metadata of a generation (by default the newest) is damaged, adds the
-/// newest earlier one whose metadata can be read.
+/// newest earlier one whose metadata can be read, and the command that repairs it.
 async fn with_alternative(
     error: FsError,
     volume: &Volume,
@@ -369,10 +399,10 @@ async fn with_alternative(
     packs: Option<&Path>,
 ) -> FsError {
     let search = async {
-        let (catalog, temp) = (Catalog::read(volume).await?, private_directory()?);
+        let (catalog, temp) = (Catalog::read(volume).await?, PrivateDirectory::new()?);
         let failed = failed.or(catalog.generations.last().copied()).unwrap_or_default();
         for id in catalog.generations.range(..failed).rev() {
-            let attempt = private_directory()?;
+            let attempt = PrivateDirectory::new()?;
             let download = async {
                 let (to, packs) =
                     (attempt.path().join(datadir::META), packs.unwrap_or(temp.path()));
@@ -385,7 +415,7 @@ async fn with_alternative(
         }
         Ok(None)
     };
-    if !is_damaged(&error) {
+    if !is_damaged(&error) || error.code == Code::NotFound && !is_listed(volume, failed).await {
         return error;
     }
     let hint = match search.await {
@@ -397,14 +427,22 @@ async fn with_alternative(
         Ok(None) => "no earlier generation has intact metadata".into(),
         Err(_) => "`dfs backup --list` shows any other generations for --generation".into(),
     };
-    FsError::new(error.code, format!("{}\nhint: {hint}", error.message))
+    let cure = match volume.contents() {
+        Contents::Backup => "a plain `dfs backup` writes intact metadata",
+        Contents::FileSystem => "`dfs scrub` writes intact metadata",
+    };
+    let text = format!("{}\nhint: {hint}\nhint: if the server still runs, {cure}", error.message);
+    FsError::new(error.code, text)
+}
+
+/// A manifest is deleted first, so a missing key is damage only while its generation is listed.
+async fn is_listed(volume: &Volume, id: Option<GenerationId>) -> bool {
+    let Some(id) = id else { return false };
+    Catalog::read(volume).await.is_ok_and(|catalog| catalog.generations.contains(&id))
 }
 
 /// A server or a backup may delete a generation while it is read.
 fn replaced(error: FsError) -> FsError {
-    let hint = match error.code {
-        Code::NotFound => "; if a server or a backup has just replaced this generation, try again",
-        _ => "",
-    };
-    FsError::new(error.code, error.message + hint)
+    let advice = "if a server or a backup has just replaced this generation, try again";
+    if error.code == Code::NotFound { with_advice(&error, advice) } else { error }
 }

@@ -3,6 +3,7 @@
 
 use super::check::{add_paths, read_rows_with_history};
 use super::contents::{Contents, Found};
+use super::private_directory::PrivateDirectory;
 use super::storage::Storage;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
@@ -21,7 +22,6 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt, symlink};
 use std::path::Path;
-use tempfile::TempDir;
 
 /// The objects that a restore has left out, each with one of [`Health::FAULTS`].
 pub(super) type Faults = BTreeMap<ObjectName, &'static str>;
@@ -37,7 +37,10 @@ pub struct Restored {
 
 /// Restores and prints the result. Returns whether everything is intact.
 pub fn run(from: &Path, to: &Path) -> Result<bool> {
-    block_on(restore(from, to))?.print_restored(to)
+    let restored = block_on(restore(from, to))?;
+    let is_intact = restored.print_restored(to)?;
+    restored.print_recovery(&from.to_string_lossy());
+    Ok(is_intact)
 }
 
 /// Verifies a backup and prints the result. Returns whether everything is intact.
@@ -64,6 +67,25 @@ impl Restored {
                 found.what = found.what.replace(*what, fault);
                 *what = fault;
             }
+        }
+    }
+
+    /// Whether the data of a file is corrupt, unreadable or missing.
+    pub(super) fn lacks_data(&self) -> bool {
+        let is_data = |found: &Found| matches!(found.damage, Some(Inconsistency::Content { .. }));
+        self.found.iter().any(|found| is_data(found) && !is_warning(found))
+    }
+
+    /// Says how to get the files that a restore of `backup` lacks. A server may use the directory
+    /// from now on, so a repeated restore does not change it.
+    pub(super) fn print_recovery(&self, backup: &str) {
+        if self.lacks_data() {
+            eprintln!(
+                "hint: if the original server still runs, `dfs backup --repair {backup}` copies \
+                 the data from it\nhint: this restore is finished and cannot be repeated; get each \
+                 of those files with `dfs restore {backup} FILE --path PATH`, after a repair or \
+                 with an earlier --generation"
+            );
         }
     }
 
@@ -196,10 +218,10 @@ pub async fn verify(backup: &Path) -> Result<Restored> {
 
 /// Opening a database writes to it, so the metadata is copied to a temporary directory. The objects
 /// are read in place through symbolic links.
-pub(super) fn writable_view(backup: &Path) -> Result<TempDir> {
+pub(super) fn writable_view(backup: &Path) -> Result<PrivateDirectory> {
     require_metadata(backup)?;
     let backup = &std::path::absolute(backup).map_err(cannot("resolve", backup))?;
-    let temp = private_directory()?;
+    let temp = PrivateDirectory::new()?;
     let objects = temp.path().join(OBJECTS);
     make_dir(&objects).map_err(cannot("create", &objects))?;
     for name in names_in(backup)?.iter().filter(|name| name.starts_with(METADATA)) {
@@ -212,12 +234,6 @@ pub(super) fn writable_view(backup: &Path) -> Result<TempDir> {
         symlink(backup.join(OBJECTS).join(name), &link).map_err(cannot("create", &link))?;
     }
     Ok(temp)
-}
-
-pub(super) fn private_directory() -> Result<TempDir> {
-    let private = Permissions::from_mode(0o700);
-    let temp = tempfile::Builder::new().prefix("dfs-verify-").permissions(private).tempdir();
-    temp.map_err(cannot("create a directory in", &std::env::temp_dir()))
 }
 
 /// Without this check, a backup that lost its database would restore as an empty file system.

@@ -125,19 +125,38 @@ pub fn not_found(backup: &str, name: &str) -> Failure {
 
 /// Prints the generations of a backup.
 pub fn list(root: &Path, as_json: bool) -> Result<()> {
-    let entries = entries(root)?.into_iter().map(|it| (it.name, text::shown(&it.dir).to_string()));
-    print(entries.collect(), rule_of(root)?.map(|rule| rule.to_string()), as_json)
+    let listed = |Entry { name, dir }| ListedGeneration {
+        name,
+        place: text::shown(&dir).to_string(),
+        is_damaged: false,
+    };
+    let entries = Vec::from_iter(entries(root)?.into_iter().map(listed));
+    print(&entries, rule_of(root)?.map(|rule| rule.to_string()), as_json)
+}
+
+/// A row of `dfs backup --list`.
+pub struct ListedGeneration {
+    pub name: String,
+    pub place: String,
+    /// Whether its manifest in a bucket is corrupt or unreadable.
+    pub is_damaged: bool,
 }
 
 /// Prints the names of generations with their places, and the retention rule.
-pub fn print(entries: Vec<(String, String)>, rule: Option<String>, as_json: bool) -> Result<()> {
+pub fn print(entries: &[ListedGeneration], rule: Option<String>, as_json: bool) -> Result<()> {
     let mut out = Output::default();
     if as_json {
-        let entries = entries.iter().map(|(name, place)| json!({"name": name, "directory": place}));
+        let entries = entries.iter().map(|it| match it.is_damaged {
+            true => json!({"name": it.name, "directory": it.place, "damaged": true}),
+            false => json!({"name": it.name, "directory": it.place}),
+        });
         return out.json(&json!({"generations": Vec::from_iter(entries), "retention": rule}));
     }
     let mut rows = vec![row!["GENERATION", "DIRECTORY"]];
-    rows.extend(entries.iter().map(|(name, place)| row![&**name, &**place]));
+    for ListedGeneration { name, place, is_damaged } in entries {
+        let place = format!("{place}{}", if *is_damaged { " (corrupt or unreadable)" } else { "" });
+        rows.push(row![&**name, place]);
+    }
     out.table(&[Left; 2], &rows)?;
     out.line(&format!("retention: {}", rule.as_deref().unwrap_or("missing or corrupt")))?;
     out.flush()

@@ -13,7 +13,7 @@ use bucket::Target;
 use clap::Args;
 use dfs_bucket::Location;
 use dfs_paths::client::Client;
-use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
+use dfs_paths::failure::{Context, ErrorReporter, Failure, Result, joined};
 use dfs_paths::output::Output;
 use dfs_paths::text;
 use retention::RetentionArgs;
@@ -51,7 +51,7 @@ pub struct Backup {
     #[arg(long, requires = "listing")]
     #[arg(conflicts_with = "verify", conflicts_with_all = UPDATE_OPTIONS)]
     pub json: bool,
-    /// Limit the traffic of the backup to this many bytes per second, such as 500K or 2MB/s
+    /// Limit the traffic of the backup to this many bytes per second, such as 500K or 2MB/s; 0: no limit
     #[arg(long, value_name = "RATE", value_parser = crate::args::rate)]
     pub bwlimit: Option<u64>,
     /// Also verify the data already in the backup, and replace corrupt objects
@@ -127,8 +127,11 @@ async fn source_options(
     key_file: Option<&Path>,
     generation: Option<&str>,
 ) -> Result<Vec<OsString>> {
-    let mut words = vec![option.into(), backup.into()];
-    match (generation, Target::of(backup, key_file)?) {
+    let (mut words, target) = (vec![option.into(), backup.into()], Target::of(backup, key_file)?);
+    if target.is_none() {
+        std::fs::metadata(backup).at_path(backup)?;
+    }
+    match (generation, target) {
         (Some(name), Some(bucket)) => {
             words.extend(["--generation".into(), bucket.find(name).await?.to_string().into()]);
         }

@@ -77,5 +77,8 @@ fn local_restore_continues_and_skips_an_unreadable_object() {
     let named = Vec::from_iter(output.stderr.lines().filter(|line| line.starts_with('/')));
     assert!(matches!(named[..], [it] if it.starts_with("/bad") && it.contains("cannot be read")));
     world.ok("restore new torn --path /torn");
-    assert!(world.fails("restore bk new").contains("is not empty"));
+    assert!(output.stderr.contains("--path PATH"), "{output:?}");
+    let refusal = world.fails("restore bk new");
+    assert!(refusal.contains("is not empty") && refusal.contains("--path"), "{refusal}");
+    assert!(world.fails("backup nodir --files").starts_with("dfs: nodir: "));
 }

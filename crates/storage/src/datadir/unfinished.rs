@@ -18,6 +18,14 @@ impl DataDir {
     pub fn begin_restore(path: &Path, source: &str) -> Result<DataDir> {
         create_directory(path)?;
         let (marker, text) = (path.join(MARKER), format!("{source}\n"));
+        if path.join(FORMAT_FILE).is_file() {
+            let text = format!(
+                "{} is not empty (it is a finished restore or another data directory): specify a \
+                 new directory, or add --path to get single files",
+                path.display()
+            );
+            return Err(FsError::new(Code::NotEmpty, text));
+        }
         if !is_unfinished(path) {
             require_empty(path, &format!("{MARKER}{NEW}"))?;
             replace(path, MARKER, text.as_bytes())?;
