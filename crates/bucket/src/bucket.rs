@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
@@ -60,9 +61,40 @@ pub struct Traffic {
     /// uploads, so a recent failure of one needs the success of one.
     pub failure: Option<FsError>,
     failed_put_at: Option<Instant>,
+    /// Set from the refusal of an upload until one of about that size succeeds.
+    pub refusal: Option<Refusal>,
+}
+
+/// Uploads that the provider has refused. A quota may still admit smaller ones.
+#[derive(Clone, Debug)]
+pub struct Refusal {
+    /// The last error.
+    pub error: FsError,
+    /// Its time.
+    pub at: Instant,
+    /// The size of the largest refused value.
+    pub(crate) bytes: u64,
 }
 
 impl Traffic {
+    fn record_upload(&mut self, bytes: u64, began: Instant, outcome: &Result<()>) {
+        match outcome {
+            // An upload that began earlier may have used up the quota.
+            Ok(()) => {
+                drop(self.refusal.take_if(|it| began >= it.at && bytes >= it.bytes - it.bytes / 8))
+            }
+            Err(error) if matches!(error.code, Code::AccessDenied | Code::Invalid) => {
+                let bytes = match &self.refusal {
+                    // A probe is a little larger, and must not make the next one larger again.
+                    Some(earlier) if earlier.bytes >= bytes - bytes / 8 => earlier.bytes,
+                    _ => bytes,
+                };
+                self.refusal = Some(Refusal { error: error.clone(), at: Instant::now(), bytes });
+            }
+            Err(_) => {}
+        }
+    }
+
     fn record(&mut self, operation: &str, failure: Option<&FsError>) {
         if operation == "put" {
             self.failed_put_at = failure.map(|_| Instant::now());
@@ -83,6 +115,7 @@ pub struct Bucket {
     link: Arc<Link>,
     readability: Arc<Mutex<Readability>>,
     traffic: Arc<Mutex<Traffic>>,
+    upload_failed: Arc<Notify>,
 }
 
 impl Bucket {
@@ -97,8 +130,9 @@ impl Bucket {
 
     /// A bucket of any backend.
     pub fn new(location: Location, backend: Arc<dyn Backend>) -> Bucket {
-        let (link, readability, traffic) = Default::default();
-        Bucket { location, backend, retry_time: RETRY_TIME, link, readability, traffic }
+        let ((link, readability, traffic, upload_failed), retry_time) =
+            (Default::default(), RETRY_TIME);
+        Bucket { location, backend, retry_time, link, readability, traffic, upload_failed }
     }
 
     /// Its address.
@@ -109,6 +143,16 @@ impl Bucket {
     /// The requests so far.
     pub fn traffic(&self) -> Traffic {
         self.traffic.lock().clone()
+    }
+
+    /// Waits until there is a [`Traffic::refusal`]. Only one task may wait at a time.
+    pub async fn wait_for_refusal(&self) -> Refusal {
+        loop {
+            if let Some(refusal) = self.traffic().refusal {
+                return refusal;
+            }
+            self.upload_failed.notified().await;
+        }
     }
 
     /// Limits the rate of all uploads and downloads together, for all clones.
@@ -132,8 +176,11 @@ impl Bucket {
     }
 
     pub(crate) async fn put(&self, key: &str, value: Bytes) -> Result<()> {
-        let len = value.len() as u64;
-        self.request("put", key, Load::Upload(len), move |it, key| it.put(key, value)).await?;
+        let (len, began) = (value.len() as u64, Instant::now());
+        let outcome =
+            self.request("put", key, Load::Upload(len), move |it, key| it.put(key, value)).await;
+        self.traffic.lock().record_upload(len, began, &outcome);
+        outcome.inspect_err(|_| self.upload_failed.notify_one())?;
         self.readability.lock().note_transferred(key);
         self.traffic.lock().bytes_written += len;
         Ok(())
@@ -144,10 +191,14 @@ impl Bucket {
         let full = self.full(prefix);
         let page = self.request("list", prefix, Load::Light, move |it, full| it.list(full, token));
         let Page { keys, next } = page.await?;
-        let own = keys.iter().filter_map(|(key, _)| key.strip_prefix(&self.location.prefix));
-        own.take(2).for_each(|key| self.readability.lock().note_listed(key));
+        self.note_listed(&keys);
         let relative = |(key, bytes): (String, _)| Some((key.strip_prefix(&full)?.into(), bytes));
         Ok(Page { keys: keys.into_iter().filter_map(relative).collect(), next })
+    }
+
+    fn note_listed(&self, keys: &[(String, u64)]) {
+        let own = keys.iter().filter_map(|(key, _)| key.strip_prefix(&self.location.prefix));
+        own.take(2).for_each(|key| self.readability.lock().note_listed(key));
     }
 
     /// Calls `each` with the keys of every page.
@@ -281,6 +332,11 @@ impl Bucket {
 
     /// Returns a key other than `failed` whose first byte can be read now.
     async fn read_other(&self, failed: &str) -> Option<String> {
+        let directory = self.readability.lock().directory_to_list(failed);
+        if let Some(directory) = directory {
+            let page = self.attempt("list", directory, Load::Light, |it, full| it.list(full, None));
+            self.note_listed(&page.await.unwrap_or_default().keys);
+        }
         let keys = self.readability.lock().probes(failed);
         for key in keys {
             match self.attempt("get", &key, Load::Light, |it, key| it.get(key, Some(1))).await {

@@ -32,7 +32,7 @@ mod transfer;
 mod unreadable;
 mod volume;
 
-pub use bucket::{Backend, Bucket, Page, Traffic};
+pub use bucket::{Backend, Bucket, Page, Refusal, Traffic};
 pub use catalog::{Catalog, Claim, GenerationId, LogPart, Loss, Owner};
 pub use generation::{Generation, GenerationWriter, LogRange};
 pub use keys::KeyFile;

@@ -23,7 +23,7 @@ const ZSTD: u8 = 1;
 const SALT: usize = 32;
 pub(crate) const HEADER: usize = 14 + SALT;
 /// Most bytes of content, which bounds the memory for a forged header.
-const LENGTH_MAX: usize = 64 << 20;
+pub(crate) const LENGTH_MAX: usize = 64 << 20;
 /// A key encrypts one value, so the nonce can be constant.
 const NONCE: [u8; 12] = [0; 12];
 

@@ -7,6 +7,7 @@ use dfs_core::{Code, FsError};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+const OBJECTS: &str = "/objects/";
 const UNREADABLE: &str = "is unreadable, although the bucket returns other objects";
 /// A value is unreadable after this many failures in a row, each followed by a successful probe.
 const FAILURES_MIN: u32 = 5;
@@ -35,7 +36,7 @@ pub(crate) fn error(name: &str, reason: &str) -> FsError {
 }
 
 fn is_object(key: &str) -> bool {
-    key.contains("/objects/")
+    key.contains(OBJECTS)
 }
 
 /// Keys of one kind that can be probed. Of two, one differs from any failing key.
@@ -67,6 +68,7 @@ pub(crate) struct Readability {
     /// The first of these are descriptors, which stay.
     others: Probes,
     unreadable: BTreeSet<String>,
+    has_sought_objects: bool,
 }
 
 impl Readability {
@@ -88,6 +90,13 @@ impl Readability {
         let Probes { transferred, listed } = self.probes_of(key);
         transferred.retain(|known| known != key);
         listed.retain(|known| known != key);
+    }
+
+    /// The directory of the object `key`, if no other object is known. It is returned only once.
+    pub(crate) fn directory_to_list<'a>(&mut self, key: &'a str) -> Option<&'a str> {
+        let directory = &key[..key.find(OBJECTS)? + OBJECTS.len()];
+        let is_needed = self.objects.other_than(key).is_none();
+        (is_needed && !std::mem::replace(&mut self.has_sought_objects, true)).then_some(directory)
     }
 
     /// The keys to probe after a failure of `key`, the most telling first.

@@ -27,6 +27,8 @@ pub(crate) const NO_VOLUME: &str = "holds neither a file system nor a backup";
 /// The name under which a copy of the descriptor is checksummed.
 const COPY: &str = "bucket-volume";
 const OBJECTS: &str = "objects/";
+/// Next to the objects, so that the same policy applies. It is not the name of an object.
+const PROBE: &str = "objects/upload-probe";
 /// How long a command repeats a request.
 const COMMAND_RETRY_TIME: Duration = Duration::from_secs(120);
 
@@ -249,6 +251,18 @@ impl Volume {
         let value = self.compute(move || stored::seal(&keys, &context, &content)).await??;
         let size = value.len() as u64;
         self.bucket.put(&key, value).await.map(|()| size)
+    }
+
+    /// After a [`Refusal`](crate::Refusal), uploads a value of the refused size and deletes it. Its
+    /// success ends the refusal, so a bucket that keeps deleted values gets one for each refusal.
+    pub async fn probe_uploads(&self) -> Result<()> {
+        let Some(refusal) = self.bucket.traffic().refusal else { return Ok(()) };
+        // Random, so that it is not compressed.
+        let mut content = vec![0; (refusal.bytes as usize).min(stored::LENGTH_MAX)];
+        aws_lc_rs::rand::fill(&mut content)
+            .map_err(|_| FsError::new(Code::Io, "cannot generate random bytes"))?;
+        self.put(PROBE, content.into()).await?;
+        self.delete([PROBE.into()]).await
     }
 
     /// Deletes those of these keys that exist.

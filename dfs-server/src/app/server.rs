@@ -305,6 +305,7 @@ async fn serve(
     let mut listeners = Listeners::default();
     let mut services =
         Services::new(server.clone(), metrics.clone(), collector.clone(), listeners.stopped());
+    services.monitor.persist_in(&options.data);
     let cluster = sharing.as_ref().map(|sharing| sharing.cluster.clone());
     if let Some(sharing) = sharing {
         services = services.with_stores(sharing);

@@ -13,7 +13,7 @@ mod schedule;
 
 use crate::nameserver::NameServer;
 use crate::storage::objects::BucketObjects;
-use dfs_bucket::{Claim, Generation, Owner, Volume};
+use dfs_bucket::{Claim, Generation, Owner, Traffic, Volume};
 use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
@@ -39,6 +39,8 @@ pub struct Mirror {
     /// The last complete base.
     last_base: Mutex<Option<Generation>>,
     progress: Mutex<Progress>,
+    /// Held during a probe of uploads.
+    probing: AsyncMutex<()>,
     base_wanted: Notify,
     pruning_wanted: Notify,
     listing_wanted: Notify,
@@ -78,6 +80,7 @@ impl Mirror {
             bases: Default::default(),
             last_base: Default::default(),
             progress: Mutex::new(Progress { without_base, ..Progress::default() }),
+            probing: Default::default(),
             base_wanted: Notify::new(),
             pruning_wanted: Notify::new(),
             listing_wanted: Notify::new(),
@@ -95,7 +98,17 @@ impl Mirror {
     /// Why the bucket or a task of the mirror is failing.
     pub(crate) fn failure(&self) -> Option<FsError> {
         let own = || self.progress.lock().failures.values().next().cloned();
-        self.volume.bucket().traffic().failure.or_else(own)
+        let Traffic { failure, refusal, .. } = self.volume.bucket().traffic();
+        failure.or(refusal.map(|refusal| refusal.error)).or_else(own)
+    }
+
+    /// If the bucket has refused uploads, tests whether it still does.
+    pub(crate) async fn probe_uploads(&self) {
+        let _alone = self.probing.lock().await;
+        if self.claim().is_ok() {
+            // `failure` shows the outcome.
+            let _ = Box::pin(self.volume.probe_uploads()).await;
+        }
     }
 
     /// Fails with `ReadOnly` unless this server owns the bucket, as far as it knows.

@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 /// or a listing of the metadata.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// The pause between probes of refused uploads grows by this factor, to 5 minutes.
+const PROBE_PAUSE_FACTOR: u32 = 15;
 /// A stopping server waits this long for its last changes to be sent, and again for objects that
 /// the bucket lacks.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
@@ -52,7 +54,34 @@ impl Mirror {
                 self.until_done(PRUNING, || self.prune_again()).await;
             }
         };
-        tokio::join!(Box::pin(listings), Box::pin(bases), Box::pin(segments), Box::pin(prunings));
+        tokio::join!(
+            Box::pin(listings),
+            Box::pin(bases),
+            Box::pin(segments),
+            Box::pin(prunings),
+            Box::pin(self.watch_refusals())
+        );
+    }
+
+    /// Logs when the bucket begins and ceases to refuse uploads, and probes it while no upload does.
+    async fn watch_refusals(&self) {
+        let (bucket, pause_min) = (self.volume.bucket(), timers().bucket_delay());
+        while self.claim().is_ok() {
+            let error = bucket.wait_for_refusal().await.error;
+            tracing::error!(%error, "the bucket refuses uploads");
+            let mut pause = pause_min;
+            loop {
+                sleep(pause).await;
+                if bucket.traffic().refusal.is_some_and(|it| it.at.elapsed() >= pause_min) {
+                    self.probe_uploads().await;
+                    pause = (pause * 2).min(pause_min * PROBE_PAUSE_FACTOR);
+                }
+                if bucket.traffic().refusal.is_none() {
+                    break;
+                }
+            }
+            tracing::info!("the bucket accepts uploads again");
+        }
     }
 
     /// Sends the last changes of a server that stops, and the objects that only its disk has. Fails

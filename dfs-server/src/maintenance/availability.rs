@@ -4,6 +4,7 @@
 //! holds no objects: one that looks affected counts only if a file still refers to it afterwards.
 
 use super::check::paths_of;
+use super::corrupt_objects::CorruptObjects;
 use super::storage::{Storage, intact};
 use crate::cluster::{Cluster, Membership};
 use crate::nameserver::NameServer;
@@ -15,8 +16,8 @@ use crate::storeserver::VERIFY_BATCH_MAX;
 use crate::timers::timers;
 use dfs_core::extent::{ObjectName, Source};
 use dfs_core::{Code, FsError, Ino, Result};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -95,19 +96,24 @@ impl Scan {
 pub struct Monitor {
     last: watch::Sender<Option<Arc<Scan>>>,
     scanning: Arc<tokio::sync::Mutex<()>>,
-    corrupt: Mutex<BTreeSet<ObjectName>>,
+    corrupt: CorruptObjects,
 }
 
 impl Monitor {
     /// Records the objects in which the last scrub found corrupt data without an intact replica. A
     /// scan reads no data, so it would miss them.
     pub fn set_corrupt(&self, objects: BTreeSet<ObjectName>) {
-        *self.corrupt.lock() = objects;
+        self.corrupt.set(objects);
+    }
+
+    /// Keeps those objects in a data directory, and loads the ones that it has.
+    pub(crate) fn persist_in(&self, directory: &Path) {
+        self.corrupt.load(directory);
     }
 
     fn replica_summary(&self, cluster: Option<&Arc<Cluster>>) -> ReplicaSummary {
         let cluster = cluster.map(|cluster| (cluster.membership(), cluster.known().missing));
-        ReplicaSummary { cluster, corrupt: self.corrupt.lock().clone() }
+        ReplicaSummary { cluster, corrupt: self.corrupt.get() }
     }
 
     /// Like [`scan`](Monitor::scan), but regular scrapes do not keep a healthy server scanning.
@@ -146,9 +152,12 @@ impl Monitor {
                 return;
             }
             let (monitor, store) = (self.clone(), server.store.clone());
-            let (storage, replica_summary) =
+            let (storage, mut replica_summary) =
                 (Storage::of(server, cluster), self.replica_summary(cluster));
+            let rechecked = Storage::of(server, cluster);
             let task = server.spawn_blocking(async move {
+                Box::pin(monitor.corrupt.recheck(rechecked)).await;
+                replica_summary.corrupt = monitor.corrupt.get();
                 let began = Instant::now();
                 let report = scan(&*store, storage, &replica_summary.corrupt).await;
                 let scan = Scan { report, began, took: began.elapsed(), replica_summary };

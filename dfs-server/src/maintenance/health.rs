@@ -10,7 +10,7 @@ use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
 use dfs_core::{Code, FsError};
 use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
-use futures_util::future::try_join;
+use futures_util::future::{join, try_join};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,7 +73,8 @@ pub async fn run(
         // The check `bucket` shows the outcome. A caller that polls causes no request.
         if let Some(mirror) = collector.mirror() {
             let wait = mirror.failure().map_or(Duration::MAX, |_| FAILING_BUCKET_WAIT);
-            let probe = Box::pin(try_join(mirror.confirm_owner(), mirror.check_base()));
+            let metadata = try_join(mirror.confirm_owner(), mirror.check_base());
+            let probe = Box::pin(join(metadata, mirror.probe_uploads()));
             let _ = tokio::time::timeout(wait, probe).await;
         }
     };

@@ -9,7 +9,7 @@ pub(super) fn add(page: &mut Page, server: &NameServer, mirror: Option<&Mirror>)
     let help = "Age of the oldest change that the metadata in the bucket lacks; -1: no bucket";
     let age = mirror.map_or(-1, |mirror| mirror.age().as_secs_f64().ceil() as i64);
     page.gauge("bucket_metadata_age_seconds", help, age);
-    let help = "1 if the last request to the bucket or a copy of the metadata has failed";
+    let help = "1 if the bucket refuses uploads, or the last request or metadata copy has failed";
     page.gauge("bucket_failing", help, mirror.is_some_and(|mirror| mirror.failure().is_some()));
     let help = "1 if the server is read-only because another one owns its bucket";
     page.gauge("bucket_read_only", help, server.history.may_change().is_err());

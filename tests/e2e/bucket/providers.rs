@@ -1,9 +1,9 @@
 //! Differences between providers. The unit tests of `dfs-bucket` cover listings and certificates.
 
 use super::gateway::Mode;
-use super::site::{LIMIT, Site, URL, until_copied};
+use super::site::{LIMIT, STEP, Site, URL, metric, until_copied};
 use dfs_fixtures::s3::Provider;
-use dfs_tests::world;
+use dfs_tests::{wait, world};
 
 /// Creates the bucket `locked`, which keeps each version for a day.
 const CREATE_LOCKED_BUCKET: &str = r#"
@@ -34,6 +34,26 @@ fn bucket_with_object_lock_holds_a_backup_whose_generations_expire() {
              dfs backup --verify s3://locked/backup
              dfs restore s3://locked/backup got --path /second; cmp file got",
         );
+    });
+}
+
+#[test]
+fn regression_refusal_of_data_outlasts_small_uploads_and_ends_while_idle() {
+    world::run(LIMIT, |w| {
+        let site = Site::start_with(w, Provider::Minio);
+        let server = site.server("data").start();
+        until_copied(&server);
+        site.gateway.set(Mode::DenyRequests("/objects/"));
+        site.fails(&server, "head -c 1M /dev/urandom >file; dfs put file /file", "AccessDenied");
+        site.sh(&server, "dfs mkdir /small");
+        until_copied(&server);
+        assert_eq!(metric(&server, "dfs_bucket_failing"), 1);
+        site.fails(&server, "dfs health", "AccessDenied");
+        site.gateway.set(Mode::Forward);
+        wait::until_true(STEP, "a probe has succeeded and was deleted", || {
+            metric(&server, "dfs_bucket_failing") == 0 && site.s3.keys("upload-probe").is_empty()
+        });
+        assert_eq!(site.sh(&server, "grep -c 'bucket refuses uploads' server.log"), "1\n");
     });
 }
 

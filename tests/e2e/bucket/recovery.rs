@@ -26,7 +26,7 @@ fn add_file(site: &Site<'_>, server: &Server, name: &str, size: &str, then: &str
 fn interrupt(site: &Site<'_>, server: &Server, command: &str, key: &str, condition: &str) {
     site.gateway.set(Mode::HoldRequests(key.to_owned().leak()));
     let script = format!(
-        "dfs {command} >log 2>&1 & pid=$!
+        "mkdir -p tmp; TMPDIR=$PWD/tmp dfs {command} >log 2>&1 & pid=$!
          until {condition}; do kill -0 $pid || {{ cat log; exit 1; }}; sleep 0.05; done
          kill -KILL $pid; wait $pid || true"
     );
@@ -46,6 +46,7 @@ fn interrupted_restores_keep_what_they_have_downloaded() {
         interrupt(&site, &server, &whole, &last, "test -e new/objects/??/??/*");
         interrupt(&site, &server, &path, &last, "test -s dfs-restore-*/journal");
         site.refused("--data new", "unfinished restore");
+        site.fails(&server, "dfs backup local; dfs restore local new", "of s3://test/backup");
         // A second download of these would fail.
         for key in site.s3.keys("/packs/").iter().chain([&finished]) {
             site.s3.put(key, &[7; 1000]);
@@ -53,11 +54,45 @@ fn interrupted_restores_keep_what_they_have_downloaded() {
         site.sh(
             &server,
             &format!(
-                "test ! -e got; dfs {path}; diff -r files got; dfs {whole}
-                 test -z \"$(find . -name 'dfs-restore-*' -o -name 'unfinished-*')\"
+                "export TMPDIR=$PWD/tmp; test ! -e got; dfs {path}; diff -r files got; dfs {whole}
+                 test -z \"$(find . -name 'dfs-*-*' -o -name 'unfinished-*')\"
                  dfs restore new again --path /files; diff -r files again"
             ),
         );
+    });
+}
+
+#[test]
+fn regression_unfinished_first_backup_is_not_reported_as_corrupt() {
+    world::run(LIMIT, |w| {
+        let (site, server) = (Site::start_with(w, Provider::Minio), w.server());
+        site.gateway.set(Mode::DenyRequests("/generations/"));
+        site.fails(&server, &format!("dfs backup {BACKUP}"), "AccessDenied");
+        site.gateway.set(Mode::Forward);
+        for command in [format!("restore {BACKUP} new"), format!("backup --list {BACKUP}")] {
+            let said = site.sh(&server, &format!("dfs {command} 2>&1 || true"));
+            assert!(said.ends_with("no backup has finished yet\n"), "{said}");
+        }
+    });
+}
+
+#[test]
+fn regression_health_remembers_a_corrupt_object_until_it_is_intact() {
+    world::run(LIMIT, |w| {
+        let site = Site::start_with(w, Provider::Minio);
+        let server = site.server("data").start();
+        let key = add_file(&site, &server, "bad", "200K", "");
+        let intact = site.s3.get(&key).unwrap();
+        server.stop();
+        site.s3.put(&key, &vec![7; intact.len()]);
+        site.sh(&server, "rm -r data/objects/??");
+        server.start();
+        site.fails(&server, "dfs scrub", "/files/bad");
+        server.kill_and_restart();
+        site.fails(&server, "dfs health", "1 object of 1 file is lost");
+        site.s3.put(&key, &intact);
+        server.kill_and_restart();
+        site.sh(&server, "dfs health | grep 'all available'; test ! -e data/corrupt-objects");
     });
 }
 
@@ -75,6 +110,7 @@ fn unreadable_object_costs_only_its_file_and_is_repaired() {
              (dfs restore {BACKUP} got --path /files || echo status $?) >3.log 2>&1 &
              wait; tail ?.log
              for log in ?.log; do grep '^/files/bad' $log; grep -x 'status 1' $log; done
+             grep 'hint.*--repair' 1.log; grep 'hint.*--path' 2.log
              cmp files/good got/good; test ! -e got/bad
              dfs restore new good --path /files/good; cmp files/good good
              {backup} --repair | grep '^1 corrupt'; {backup} --verify"
@@ -132,6 +168,8 @@ fn damaged_metadata_names_a_generation_that_works_and_stops_no_backup() {
                 site.fails(&server, &command, &earlier);
             }
         }
+        site.fails(&server, &format!("{backup} --verify"), "a plain `dfs backup`");
+        site.fails(&server, &format!("{backup} --list"), "backup (corrupt or unreadable)");
         site.sh(
             &server,
             &format!("{backup} --verify {earlier}; dfs restore {BACKUP} new {earlier}"),

@@ -27,15 +27,27 @@ struct Relay {
     hanging: Mutex<Option<&'static str>>,
     /// Downloads of keys that contain this text fail with this code.
     failing: Mutex<Option<(&'static str, Code)>>,
+    /// Larger uploads are refused.
+    quota: Mutex<Option<usize>>,
     /// The transfers in flight, and their maximum.
     running: Mutex<(usize, usize)>,
 }
 
 impl Relay {
     fn new(bytes_per_s: u64) -> Relay {
-        let (link, hanging, failing, running) = Default::default();
+        let (link, hanging, failing, quota, running) = Default::default();
         let (memory, round_trip) = (Memory::new(|| Fate::Answered(Duration::ZERO)), ms(40));
-        Relay { memory, bytes_per_s, round_trip, turn: PACKET, link, hanging, failing, running }
+        Relay {
+            memory,
+            bytes_per_s,
+            round_trip,
+            turn: PACKET,
+            link,
+            hanging,
+            failing,
+            quota,
+            running,
+        }
     }
 
     /// Has read a descriptor, as every volume has.
@@ -85,6 +97,9 @@ impl Backend for Relay {
 
     fn put(&self, key: String, value: Bytes) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            if self.quota.lock().is_some_and(|quota| value.len() > quota) {
+                return Err(FsError::new(Code::Invalid, "the quota is exceeded"));
+            }
             Progress::current().unwrap().sent(value.len() as u64);
             self.carry(&key, value.len(), || ()).await;
             self.memory.put(key, value).await
@@ -198,6 +213,33 @@ async fn value_is_unreadable_only_while_others_can_be_read() {
         *relay.failing.lock() = None;
         assert!(bucket.get(&key(0), None).await.is_ok());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_first_object_that_is_read_is_found_unreadable_within_seconds() {
+    let (relay, bucket) = Relay::new(100 * MBIT).connect().await;
+    relay.memory.values.lock().extend([0, 1].map(|number| (key(number), "data".into())));
+    *relay.failing.lock() = Some(("objects/0", Code::Unavailable));
+    let began = Instant::now();
+    assert!(is_unreadable(&bucket.get(&key(0), None).await.unwrap_err()));
+    assert!(began.elapsed() < ms(8000), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_refusal_ends_only_with_a_later_upload_of_its_size() {
+    let (relay, bucket) = Relay::new(100 * MBIT).connect().await;
+    let exhaust_quota = async {
+        // On the paused clock, the first upload is then in flight.
+        sleep(ms(10)).await;
+        *relay.quota.lock() = Some(OBJECT / 2);
+        put_all(&bucket, 1, OBJECT).await
+    };
+    let (earlier, refused) = tokio::join!(put_all(&bucket, 1, OBJECT), exhaust_quota);
+    assert_eq!(put_all(&bucket, 1, OBJECT / 2).await, earlier);
+    assert_eq!(refused, [Err(bucket.traffic().refusal.unwrap().error)]);
+    *relay.quota.lock() = None;
+    assert_eq!(put_all(&bucket, 1, OBJECT).await, [Ok(())]);
+    assert!(bucket.traffic().refusal.is_none());
 }
 
 #[tokio::test(start_paused = true)]
