@@ -132,6 +132,9 @@ impl Keys {
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
-    let filled = aws_lc_rs::rand::fill(&mut bytes);
-    filled.map(|()| bytes).map_err(|_| FsError::new(Code::Io, "cannot generate random bytes"))
+    fill_random(&mut bytes).map(|()| bytes)
+}
+
+pub(crate) fn fill_random(bytes: &mut [u8]) -> Result<()> {
+    aws_lc_rs::rand::fill(bytes).map_err(|_| FsError::new(Code::Io, "cannot generate random bytes"))
 }

@@ -5,7 +5,7 @@
 
 use crate::descriptor::{Descriptor, directory};
 use crate::descriptors::{self, Descriptors, LOST_DESCRIPTOR, OTHER_VOLUME, find_data};
-use crate::keys::{KeyFile, Keys, random};
+use crate::keys::{KeyFile, Keys, fill_random, random};
 use crate::{Bucket, Claim, Owner, stored};
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
@@ -259,8 +259,7 @@ impl Volume {
         let Some(refusal) = self.bucket.traffic().refusal else { return Ok(()) };
         // Random, so that it is not compressed.
         let mut content = vec![0; (refusal.bytes as usize).min(stored::LENGTH_MAX)];
-        aws_lc_rs::rand::fill(&mut content)
-            .map_err(|_| FsError::new(Code::Io, "cannot generate random bytes"))?;
+        fill_random(&mut content)?;
         self.put(PROBE, content.into()).await?;
         self.delete([PROBE.into()]).await
     }

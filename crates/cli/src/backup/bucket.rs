@@ -5,7 +5,8 @@
 //! has expired. A later run supersedes this one, so the claim is confirmed around the manifest and
 //! before deletions; no lock can be left behind.
 
-use super::generations::ListedGeneration;
+mod list;
+
 use super::history::Metadata;
 use super::retention::{Rule, Time};
 use super::update::{Summary, object_in, objects_to_keep, receive};
@@ -20,7 +21,7 @@ use dfs_core::extent::ObjectName;
 use dfs_core::identity::{FileSystemId, Identity, Position};
 use dfs_core::{Code, FsError};
 use dfs_paths::client::{Client, Snapshot};
-use dfs_paths::failure::{Context, ErrorReporter, Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::progress::Progress;
 use dfs_paths::text;
 use dfs_proto::backup::{METADATA, object_at, object_path};
@@ -72,44 +73,6 @@ impl Target {
         let mut ids = self.catalog().await?.1.generations.into_iter();
         let found = ids.rfind(|id| time_of(*id).to_string() == name);
         found.ok_or_else(|| generations::not_found(&self.bucket.location().to_string(), name))
-    }
-
-    /// Prints the generations. Fails afterwards if the manifest of one cannot be read.
-    pub async fn list(&self, as_json: bool) -> Result<()> {
-        let (volume, catalog, newest) = self.catalog().await?;
-        let rule = match volume.contents() {
-            Contents::Backup if catalog.is_new_backup(false) => {
-                (!as_json).then(|| "none, because no backup has finished yet".into())
-            }
-            Contents::FileSystem if catalog.generations.is_empty() && !as_json => {
-                Some("none, because the server has not finished a copy of the metadata".into())
-            }
-            Contents::Backup => newest.and_then(|it| rule_of(&it)).map(|it| it.to_string()),
-            Contents::FileSystem => Some("the server keeps its latest state".into()),
-        };
-        let read = async |id: &GenerationId| (*id, Generation::read(&volume, *id).await.err());
-        let mut reads =
-            stream::iter(catalog.generations.iter().rev()).map(read).buffered(CONCURRENCY);
-        let (mut entries, mut complaints) = (Vec::new(), ErrorReporter::new());
-        let mut failures = Vec::new();
-        while let Some((id, error)) = reads.next().await {
-            let (name, is_damaged) =
-                (time_of(id).to_string(), error.as_ref().is_some_and(is_damaged));
-            match error {
-                // It was deleted after the listing.
-                Some(error) if error.code == Code::NotFound => continue,
-                Some(error) if !is_damaged => return Err(failure(error)),
-                Some(error) => {
-                    failures.push(Failure::new(format!("generation {name}"), error.message))
-                }
-                None => {}
-            }
-            let place = self.bucket.location().to_string();
-            entries.push(ListedGeneration { name, place, is_damaged });
-        }
-        generations::print(&entries, rule, as_json)?;
-        failures.into_iter().try_for_each(|failure| complaints.add(failure))?;
-        complaints.end()
     }
 
     /// Adds a generation.
