@@ -39,5 +39,5 @@ pub mod storeserver;
 #[doc(hidden)]
 pub use compat::*;
 pub use dfs_nameserver::{clock, nameserver, paths, timers};
-use dfs_nameserver::{request_memory, tasks};
+use dfs_nameserver::{outcomes, request_memory, tasks};
 pub use dfs_storage as storage;

@@ -2,13 +2,14 @@
 //! its submodules.
 
 mod bucket;
+mod health;
 mod process;
 mod roles;
 mod sample;
 mod stores;
 
 pub(crate) use process::count_fault;
-pub(crate) use roles::{count_store_request, store_request_done};
+pub(crate) use roles::{count_store_request, standby_ready_text, store_request_done};
 pub use roles::{standby_text, store_text};
 
 use crate::cluster::Membership;

@@ -8,6 +8,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
@@ -54,7 +55,8 @@ def cluster() -> Iterator[Cluster]:
     with new_deployment() as site:
         site.server("names", "--role=name", "--num-file-servers=2", "--replicas=2")
         for store in STORES:
-            site.server(store, "--role=store", "--name-server", site.addresses["names"])
+            flags = ["--role=store", "--host-group", store, "--name-server", site.addresses["names"]]
+            site.server(store, *flags)
         until("the cluster is healthy", lambda: site.try_dfs("health").returncode == 0)
         site.mount()
         cluster = Cluster(site, Prometheus(site))
@@ -102,8 +104,33 @@ def test_every_series_of_an_alert_exists(cluster: Cluster) -> None:
     for rule in cluster.prometheus.rules():
         selectors = re.findall(r"\b(?:dfs_\w+|up\b)(?:\{[^}]*\})?", rule["query"])
         assert selectors, rule["name"]
-        for selector in selectors:
+        # This cluster has no standby; the tests of a server check that series.
+        for selector in set(selectors) - {"dfs_standby_ready"}:
             assert cluster.prometheus.query(f"last_over_time({selector}[5m])"), selector
+
+
+def test_every_failing_check_has_an_alert(cluster: Cluster, tmp_path: Path) -> None:
+    reported = {check["check"] for check in json.loads(cluster.site.try_dfs("health", "--json").stdout)}
+    exported = re.findall(r'dfs_health_status\{check="(\w+)"', cluster.site.scrape("names"))
+    # The command makes these itself. Apart from `server` and `mount`, they only inform.
+    assert reported - set(exported) <= {"server", "clients", "leases", "locks", "mount"}
+    failures = [(f'dfs_health_status{{check="{name}"}}', 2) for name in [*exported, "future"]]
+    failures += [('up{job="dfs"}', 0), ("dfs_mount_connected", 0), ("dfs_mount_cache_failed", 1)]
+    failures += [("dfs_mount_stores_unreachable", 1), ("dfs_mount_recovered_files", 1)]
+    failures += [("dfs_mount_unsaved_age_seconds", 3600)]
+    fires = {"expr": 'count(ALERTS{alertstate="firing"}) > bool 0', "eval_time": "10m"}
+    tests = [
+        {
+            "name": series,
+            "interval": "1m",
+            "input_series": [{"series": series, "values": f"{value}+0x10"}],
+            "promql_expr_test": [{**fires, "exp_samples": [{"labels": "{}", "value": 1}]}],
+        }
+        for series, value in failures
+    ]
+    (tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}))
+    command = ["promtool", "test", "rules", str(tmp_path / "tests.yml")]
+    subprocess.run(command, check=True, timeout=TIMEOUT_S)
 
 
 def test_bytes_are_counted_by_stores_leader_and_mount(cluster: Cluster) -> None:
@@ -126,7 +153,7 @@ def test_alerts_follow_backup_scrub_and_a_killed_store(cluster: Cluster) -> None
     cluster.await_no_alert()
 
     site.kill("store-2")
-    down = {"DfsStoreDown", "DfsServerDown", "DfsDataUnderReplicated"}
+    down = {"DfsStoreDown", "DfsServerDown", "DfsDataUnderReplicated", "DfsHealthCheckFailed"}
     until("the killed store alerts", lambda: down <= firing().keys())
     until("only that store alerts", lambda: len(cluster.prometheus.query("dfs_store_up == 0")) == 1)
     assert site.addresses["store-2"] in firing()["DfsStoreDown"]["annotations"]["summary"]

@@ -2,8 +2,9 @@
 
 import json
 import signal
+import subprocess
 
-from deployment import Deployment
+from deployment import POSTGRESQL, Deployment
 from support import TIMEOUT_S, free_address, until
 
 AGES = ["dfs_backup_age_seconds", "dfs_scrub_age_seconds"]
@@ -55,16 +56,37 @@ def test_corrupt_data_counts_as_an_error_and_its_backup_does_not_count(single: D
     assert recorded(single) == [False, False]
 
 
+def check_commits_of_an_idle_server(site: Deployment, url: str) -> None:
+    """Require that health and metrics follow a table that refuses writes for a while."""
+
+    def sql(text: str) -> None:
+        subprocess.run([POSTGRESQL / "psql", "-c", text, url], check=True, timeout=TIMEOUT_S)
+
+    sql(
+        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql"
+        " AS $$ BEGIN RAISE 'refused by the test'; END $$;"
+        "CREATE TRIGGER refuse BEFORE INSERT ON xattr EXECUTE FUNCTION refuse()"
+    )
+    until("health fails", lambda: "refused by the test" in site.try_dfs("health").stdout)
+    commits = 'dfs_health_status{check="commits"}'
+    assert site.samples("names")[commits] == 2
+    sql("DROP TRIGGER refuse ON xattr")
+    until("health passes", lambda: site.try_dfs("health").returncode == 0)
+    assert site.samples("names")[commits] < 2
+
+
 def test_scrape_answers_while_postgresql_is_down(site: Deployment) -> None:
     database = free_address()
     site.server("names", "--role=name", f"--metadata=postgresql://dfs@{database}/postgres")
     assert site.samples("names")["dfs_standby"] == 1
+    assert site.samples("names")["dfs_standby_ready"] == 0
     site.lint("names")
     site.postgresql(database)
     site.server("store", "--role=store", "--name-server", site.addresses["names"])
     site.await_leader()
     site.dfs("backup", site.directory / "backup")
     assert site.samples("names")["dfs_metadata_up"] == 1
+    check_commits_of_an_idle_server(site, f"postgresql://dfs@{database}/postgres")
 
     site.processes["postgresql"].send_signal(signal.SIGQUIT)
     site.processes["postgresql"].wait(TIMEOUT_S)

@@ -42,6 +42,8 @@ pub mod name;
 pub mod negotiate;
 pub mod new_inode;
 pub mod open_mode;
+#[doc(hidden)]
+pub mod outcome;
 pub mod page;
 pub mod persistent_lock;
 pub mod planted;

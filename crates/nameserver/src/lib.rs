@@ -12,6 +12,8 @@ mod macros;
 pub mod clock;
 mod compat;
 pub mod nameserver;
+#[doc(hidden)]
+pub mod outcomes;
 pub mod paths;
 #[doc(hidden)]
 pub mod request_memory;

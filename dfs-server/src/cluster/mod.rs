@@ -9,10 +9,14 @@ mod clones;
 mod compat;
 mod files;
 mod inventory;
+mod listings;
 mod naming;
 mod objects;
 mod orders;
+pub(crate) mod other_stores;
+pub(crate) mod parts;
 mod probe;
+pub(crate) mod probes;
 mod rebalance;
 pub mod rebuild;
 mod records;
@@ -45,6 +49,7 @@ use parking_lot::Mutex;
 pub use probe::{Membership, Prober, Replica};
 use records::RecordWriter;
 pub use replica_map::Replicas;
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -99,6 +104,8 @@ pub struct Cluster {
     inventory: Arc<Inventory>,
     lists: StoreLists,
     claims: clones::Claims,
+    /// Where the further parts of each store's list go.
+    parts: Mutex<BTreeMap<String, parts::PartQueue>>,
     namer: Arc<Namer>,
     dropper: SurplusDropper,
     rebalance: Mutex<v1::RebalanceProgress>,
@@ -155,6 +162,7 @@ impl Cluster {
             client,
             inventory,
             claims,
+            parts: Mutex::default(),
             namer,
             rebalance: Mutex::new(v1::RebalanceProgress { rate_bytes, ..Default::default() }),
         }))
@@ -190,6 +198,7 @@ impl Cluster {
             rebalance: self.is_shared().then(|| self.rebalance.lock().clone()),
             maintenance: self.lists.maintenance_windows(),
             maintenance_overridden: self.lists.is_maintenance_overridden(),
+            absent: self.absent(),
             ..v1::StoresRep::default()
         }
     }

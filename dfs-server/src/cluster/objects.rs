@@ -8,10 +8,10 @@ use crate::storeserver::Peers;
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::range::Range;
-use dfs_core::stores::{Stripes, ranked};
+use dfs_core::stores::{Capacity, Load, Store, Stripes, capacity, ranked};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks::{self, Digest};
-use dfs_proto::convert::extent_to;
+use dfs_proto::convert::{extent_to, store_from};
 use dfs_proto::objects::ObjectReader;
 use dfs_proto::replication::Quorum;
 use dfs_proto::{objects, v1};
@@ -38,7 +38,7 @@ impl Replicated for Replicas {
 
     fn prefers_other_stores(&self, room: u64) -> bool {
         let Some(own) = self.own.get() else { return false };
-        if self.registry().draining.contains(&own.address) {
+        if self.registry().draining.contains(&own.address) || own.objects.disk_fault().is_some() {
             return true;
         }
         // A local replica saves a transfer, so a small difference does not count.
@@ -71,7 +71,27 @@ impl Replicated for Replicas {
         let copies = self.plan.replicas.min(stores.len()).max(1) as u64;
         let free = super::unmetered::all_free_bytes(&stores).sum::<u64>() / copies;
         let stored = stores.iter().map(|store| store.stored_bytes).sum::<u64>() / copies;
+        // Small stores that are being drained must not lower it below what users are shown.
+        let free = free.max(self.redundant_space().free);
         Space { total: stored + free, free, available: free }
+    }
+
+    fn redundant_space(&self) -> Space {
+        let stores = self.registry().infos();
+        let is_fit = |store: &v1::StoreInfo| !store.draining && store.fault.is_empty();
+        // Otherwise writers still try the impaired stores, and nothing can replace them.
+        let has_spares = stores.iter().filter(|store| is_fit(store)).count() >= self.plan.replicas;
+        let load = |(info, free): (&v1::StoreInfo, u64)| {
+            let is_leaving = info.draining || has_spares && !is_fit(info);
+            Load {
+                store: Store { is_leaving, ..store_from(info) },
+                stored: info.stored_bytes,
+                free,
+            }
+        };
+        let loads = stores.iter().zip(super::unmetered::all_free_bytes(&stores)).map(load);
+        let Capacity { used, free, .. } = capacity(&Vec::from_iter(loads), self.plan.replicas);
+        Space { total: used.saturating_add(free), free, available: free }
     }
 
     fn stripes(&self) -> Stripes {

@@ -8,18 +8,20 @@
 
 use super::Replicas;
 use crate::nameserver::NameServer;
+use crate::outcomes::Task;
 use crate::storage::metadata::{self, Batch, MetaStore, Row, records};
 use crate::storage::objects::ObjectStore;
 use crate::timers::timers;
 use dfs_core::callback::Item;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::STRIPE_UNIT;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
 /// Inode numbers from here on are reserved for records.
 pub(super) const RECORDS: u64 = 1 << 61;
@@ -43,9 +45,14 @@ enum Scan {
     All,
 }
 
-/// The version of each group's newest complete record.
+/// The records that the file stores hold.
 #[derive(Default)]
-pub struct Records(Mutex<BTreeMap<u64, u64>>);
+pub struct Records {
+    /// The version of each group's newest complete record.
+    newest: Mutex<BTreeMap<u64, u64>>,
+    /// Ends the writer's wait for more changes.
+    pub(super) requested: Notify,
+}
 
 /// The group of a record object, its part index and the part count.
 pub fn place_of(name: ObjectName) -> Option<(u64, u32, u32)> {
@@ -57,7 +64,7 @@ impl Records {
     /// Whether a newer record has replaced this one; `None` if the object is not a record.
     pub fn is_old(&self, name: ObjectName) -> Option<bool> {
         let (group, ..) = place_of(name)?;
-        Some(self.0.lock().get(&group).is_some_and(|newest| name.born < *newest))
+        Some(self.newest.lock().get(&group).is_some_and(|newest| name.born < *newest))
     }
 
     /// Notes the complete records among these parts. Returns the groups with a newer record that
@@ -72,14 +79,14 @@ impl Records {
                 self.note_complete(group, name.born);
             }
         }
-        let newest = self.0.lock();
+        let newest = self.newest.lock();
         let interrupted = found.into_keys().filter(|(group, born)| newest.get(group) < Some(born));
         interrupted.map(|(group, _)| group).collect()
     }
 
     /// A group has a complete record with this version.
     fn note_complete(&self, group: u64, born: u64) {
-        let mut newest = self.0.lock();
+        let mut newest = self.newest.lock();
         let newest = newest.entry(group).or_default();
         *newest = born.max(*newest);
     }
@@ -111,12 +118,18 @@ pub(super) struct RecordWriter {
 impl RecordWriter {
     pub(super) async fn run(self) {
         let (mut changes, mut scan) = (self.server.changes.listen(), Some(Scan::Recent));
-        let mut groups = BTreeSet::new();
+        let (mut groups, mut verified) = (BTreeSet::new(), self.replicas.now());
         // The previous leader may have left changes out, and this one may not last long either.
         let mut is_behind = self.server.leader_epoch > 1;
         loop {
             let until = Instant::now() + if is_behind { CATCH_UP } else { timers().repair };
-            while let Ok(items) = timeout_at(until, changes.next()).await {
+            loop {
+                let items = tokio::select! {
+                    biased;
+                    () = sleep_until(until) => break,
+                    items = changes.next() => items,
+                    () = self.records.requested.notified() => break,
+                };
                 match items {
                     Some(items) => items.iter().flat_map(|items| items.iter()).for_each(|item| {
                         groups.extend(self.inodes_of(item).map(|ino| ino.0 / GROUP));
@@ -129,34 +142,67 @@ impl RecordWriter {
             }
             groups.extend(self.server.activity.take_members_changed().then_some(MEMBERS_GROUP));
             if self.server.history.is_deletion_suspended() {
-                self.records.0.lock().clear();
+                self.records.newest.lock().clear();
                 // Once this history is accepted, any record may be of the abandoned one.
                 (scan, is_behind) = (Some(Scan::All), false);
+                let cause = "it is not updated while deletion is suspended";
+                self.note_outcome(Some(&FsError::new(Code::Unavailable, cause)));
                 continue;
             }
             if self.replicas.is_ready().is_err() {
                 continue;
             }
-            is_behind = false;
+            // Changes are copied meanwhile, but a scan must know which records exist.
+            let listed = self.replicas.is_listed();
+            is_behind &= listed.is_err();
             let written = async {
-                if let Some(wanted) = scan {
+                if let Some(wanted) = scan.filter(|_| listed.is_ok()) {
                     groups.extend(self.stale_groups(wanted).await?);
                     scan = None;
                 }
+                groups.extend(self.lost_groups(&mut verified).await?);
                 while let Some(group) = groups.first().copied()
                     && !self.server.history.is_deletion_suspended()
                 {
+                    self.server.activity.outcomes.begin(Task::MetadataCopy, self.replicas.now());
                     self.record(group).await?;
                     groups.remove(&group);
                 }
-                Ok(())
+                if scan.is_some() { listed } else { Ok(()) }
             };
-            match written.await {
-                Ok(()) => {}
-                Err(FsError { code: Code::Grace(_), .. }) => {}
-                Err(error) => tracing::warn!(%error, "cannot copy metadata to the file stores"),
-            }
+            self.note_outcome(written.await.err().as_ref());
         }
+    }
+
+    fn note_outcome(&self, error: Option<&FsError>) {
+        if let Some(error) = error.filter(|error| !matches!(error.code, Code::Grace(_))) {
+            tracing::warn!(%error, "cannot copy metadata to the file stores");
+        }
+        self.server.activity.outcomes.record(Task::MetadataCopy, self.replicas.now(), error);
+    }
+
+    /// The groups whose newest record has lost all replicas of a part. Looks only if a store has
+    /// joined or left since the time `verified`, which it then advances.
+    async fn lost_groups(&self, verified: &mut BootTime) -> Result<Vec<u64>> {
+        let (me, now) = (self.clone(), self.replicas.now());
+        let has_changed = self.replicas.registry().stable_for(now) <= now.since(*verified);
+        if !has_changed || self.replicas.is_listed().is_err() {
+            return Ok(Vec::new());
+        }
+        let lost = self.server.blocking(move |_| {
+            let (known, mut lost) = (me.records.newest.lock().clone(), Vec::new());
+            for (group, born) in known {
+                let mut all = me.replicas.table.objects_of(Ino(RECORDS + group))?;
+                all.retain(|(_, holders)| holders.values().any(|copy| !copy.tombstone));
+                let names = all.iter().filter_map(|(name, _)| ObjectStore::named(name));
+                let parts = Vec::from_iter(names.filter(|it| it.born == born).filter_map(place_of));
+                if parts.first().is_none_or(|(.., count)| parts.len() < *count as usize) {
+                    lost.push(group);
+                }
+            }
+            Ok(lost)
+        });
+        lost.await.inspect(|_| *verified = now)
     }
 
     /// The inodes that a change affects.
@@ -186,7 +232,7 @@ impl RecordWriter {
             let interrupted = me.records.load(&parts);
             me.server.store.index_names()?;
             let recent_since = me.server.clock.wall().seconds - RECENT_S;
-            let (known, mut stale) = (me.records.0.lock().clone(), interrupted);
+            let (known, mut stale) = (me.records.newest.lock().clone(), interrupted);
             stale.extend(known.keys().filter(|_| scan == Scan::All));
             me.server.store.each_row(&mut |row| {
                 if let Ok(Row::Inode(row)) = row {

@@ -13,9 +13,10 @@ use super::replica_map::RECENT_MAX;
 use super::surplus::Surplus;
 use super::table::held;
 use super::{Cluster, RETRY_DELAY};
+use crate::outcomes::Task;
 use crate::storeserver::names::Name;
 use crate::timers::timers;
-use dfs_core::stores::{can_await_return, newest, repair, surplus};
+use dfs_core::stores::{can_await_return, newest, surplus};
 use dfs_core::{Code, FsError, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -83,8 +84,9 @@ impl Cluster {
                 continue;
             }
             if full_pass_due <= Instant::now() {
-                let began = Instant::now();
+                let (began, now) = (Instant::now(), self.now());
                 let progress = Box::pin(self.check_all()).await.inspect_err(log);
+                self.client.record_pass(now, progress.as_ref().err());
                 full_pass_due = Instant::now() + next_full_pass(progress.as_ref().ok());
                 if progress.is_ok_and(|progress| progress.created == 0) && is_changed {
                     // A store that has returned may hold objects that were deleted meanwhile.
@@ -116,7 +118,7 @@ impl Cluster {
 
     /// Fails with `Grace` while a known store is registering: its replicas would seem missing.
     fn knows_replicas(&self) -> Result<()> {
-        match self.registry().registering(self.now()).next() {
+        match self.registry().registering().next() {
             Some(store) => {
                 Err(FsError::new(Code::Grace(RETRY_DELAY), format!("{store} is registering")))
             }
@@ -126,21 +128,24 @@ impl Cluster {
 
     /// Forgets the replicas of silent stores; whether there were any.
     fn expire_stores(&self) -> bool {
-        let now = self.now();
-        let gone = self.registry().remove_expired(now);
+        // Locked throughout, so that no new listing begins before the old one is forgotten.
+        let mut registry = self.registry();
+        let gone = registry.remove_expired(self.now());
         for store in &gone {
             tracing::warn!(
                 store,
                 "a file store timed out or its disk failed; ignoring its replicas"
             );
-            self.table.forget(store).unwrap_or_else(|error| log(&error));
+            self.table.forget(store);
         }
         !gone.is_empty()
     }
 
     async fn check_all(&self) -> Result<Progress> {
+        while self.inventory.spawn_blocking(|it| it.replicas.table.purge()).await? {}
         let (mut after, mut progress, mut missing) = (String::new(), Progress::default(), 0);
         loop {
+            self.server.activity.outcomes.begin(Task::Repair, self.now());
             let page = self.inventory.page(&after).await?;
             let Some((last, _)) = page.last() else { break };
             after.clone_from(last);
@@ -188,7 +193,8 @@ impl Cluster {
             |store: &String| infos.iter().any(|it| it.draining && it.address == *store);
         // The ranking that decides about a surplus would prefer any store to an impaired one.
         let is_settled = is_settled && infos.iter().all(|store| store.fault.is_empty());
-        let is_deferred = self.registry().defers_repair();
+        let (is_deferred, planner) =
+            (self.registry().defers_repair(), self.client.planner(&stores));
         let (mut orders, mut unwanted) = (Vec::new(), Surplus::default());
         let (full, mut missing) = (self.membership().replicas, 0);
         for ((name, holders), demand) in page.iter().zip(demands) {
@@ -214,8 +220,7 @@ impl Cluster {
                 missing += full.saturating_sub(held.len());
             }
             let waits = is_deferred && can_await_return(&stores, &held, self.plan.replicas);
-            let mut repair =
-                repair(&stores, key, &held, self.plan.replicas, demand.is_needed && !waits);
+            let mut repair = planner.plan(key, &held, demand.is_needed && !waits);
             // An impaired store may recover.
             repair.moved.retain(is_drained);
             if demand.is_needed && is_settled && held.len() > self.plan.replicas {

@@ -6,7 +6,7 @@
 use super::check::paths_of;
 use super::corrupt_objects::CorruptObjects;
 use super::storage::{Storage, intact};
-use crate::cluster::{Cluster, Membership};
+use crate::cluster::{Cluster, Membership, probes};
 use crate::nameserver::NameServer;
 use crate::nameserver::timeline::each_stripe_of_snapshots;
 use crate::storage::metadata::{MetaStore, Row, Stripe};
@@ -67,6 +67,8 @@ pub struct Scan {
     pub report: Result<Report>,
     /// When it started.
     pub began: Instant,
+    /// Objects whose intact replicas span fewer failure domains than they should.
+    pub(super) in_shared_domains: u64,
     took: Duration,
     replica_summary: ReplicaSummary,
 }
@@ -158,16 +160,19 @@ impl Monitor {
             let task = server.spawn_blocking(async move {
                 Box::pin(monitor.corrupt.recheck(rechecked)).await;
                 replica_summary.corrupt = monitor.corrupt.get();
-                let began = Instant::now();
-                let report = scan(&*store, storage, &replica_summary.corrupt).await;
-                let scan = Scan { report, began, took: began.elapsed(), replica_summary };
+                let (began, mut in_shared_domains) = (Instant::now(), 0);
+                let corrupt = &replica_summary.corrupt;
+                let report = scan(&*store, storage, corrupt, &mut in_shared_domains).await;
+                let took = began.elapsed();
+                let scan = Scan { report, began, in_shared_domains, took, replica_summary };
                 monitor.last.send_replace(Some(Arc::new(scan)));
                 drop(exclusive);
             });
             if task.await.is_err() {
                 let report = Err(FsError::new(Code::Io, "the scan was interrupted"));
                 let replica_summary = self.replica_summary(cluster);
-                let scan = Scan { report, began: requested, took: Duration::ZERO, replica_summary };
+                let (began, took) = (requested, Duration::ZERO);
+                let scan = Scan { report, began, in_shared_domains: 0, took, replica_summary };
                 self.last.send_replace(Some(Arc::new(scan)));
             }
         };
@@ -181,10 +186,15 @@ async fn scan(
     store: &dyn MetaStore,
     mut storage: Storage,
     corrupt: &BTreeSet<ObjectName>,
+    in_shared_domains: &mut u64,
 ) -> Result<Report> {
     let (tally, mut report) = (Tally::new()?, Report::default());
     store.each_object(&mut |object| tally.add(object, ObjectCounts::REFERENCE))?;
     let wanted = storage.replicas_wanted();
+    let domains = match &storage {
+        Storage::Cluster(prober) => probes::domains(prober.cluster()),
+        Storage::Local(_) | Storage::Bucket(_) => BTreeMap::new(),
+    };
     // The number of intact replicas of each object that has too few.
     let (mut lacking, mut after) = (BTreeMap::new(), None);
     loop {
@@ -195,6 +205,10 @@ async fn scan(
             for (object, replicas) in batch.iter().zip(storage.probe(batch, Depth::Footers).await?)
             {
                 let count = if corrupt.contains(object) { 0 } else { intact(&replicas).count() };
+                let spread =
+                    intact(&replicas).map(|it| domains.get(&it.store).unwrap_or(&it.store));
+                let is_shared = count > 1 && BTreeSet::from_iter(spread).len() < count.min(wanted);
+                *in_shared_domains += u64::from(is_shared);
                 if count < wanted {
                     lacking.insert(*object, count);
                 }

@@ -1,9 +1,12 @@
 //! The server's part of `dfs health`. To add a check, write a function and add it to [`CHECKS`]:
-//! the command prints whatever the server reports.
+//! the command prints whatever the server reports, and metrics and alerts cover it too.
+
+mod outcomes;
+mod probes;
 
 use super::availability::{Affected, Monitor, Report, Scan};
 use crate::bucket::DESCRIPTORS_REPAIRED;
-use crate::cluster::Cluster;
+use crate::cluster::{self, Cluster};
 use crate::coordination::{Key, Oracle};
 use crate::gc::Collector;
 use crate::nameserver::NameServer;
@@ -11,6 +14,8 @@ use crate::storage::objects::Totals;
 use dfs_core::{Code, FsError};
 use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
 use futures_util::future::{join, try_join};
+use probes::Freshness;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +23,12 @@ use std::time::Duration;
 const SCAN_WAIT: Duration = Duration::from_secs(20);
 /// The same for a caller that polls.
 const POLL_SCAN_WAIT: Duration = Duration::from_secs(2);
+/// A commit, a write to the disk or an empty request fails its check after this time.
+const STALL: Duration = Duration::from_secs(8);
+/// `dfs health` has everything tried again.
+const ON_REQUEST: Freshness = Freshness { max_age: Duration::ZERO, wait: STALL.saturating_mul(2) };
+/// A caller that polls sees the rest at its next call.
+const POLLED: Freshness = Freshness { max_age: Duration::from_secs(5), wait: POLL_SCAN_WAIT };
 /// The age of a scan is shown from this age on.
 const STALE: Duration = Duration::from_secs(30);
 
@@ -31,7 +42,8 @@ const QUOTA_WARNING: u64 = 90;
 
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
-const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[
+const CHECKS: &[Check] = &[
+    outcomes::commits,
     stores,
     links,
     maintenance,
@@ -40,11 +52,18 @@ const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[
     disk,
     data,
     replicas,
+    domains,
+    outcomes::repair,
+    outcomes::metadata_copy,
     collection,
     quotas,
     snapshots,
     timers,
 ];
+/// The checks whose failure makes calls wait or fail.
+const OBSTACLES: &[Check] = &[outcomes::commits, outcomes::disk_writes, stores, placement];
+
+type Check = fn(&Context<'_>) -> Option<HealthCheck>;
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -69,6 +88,12 @@ pub async fn run(
     monitor: &Arc<Monitor>,
     collector: &Collector,
 ) -> Vec<HealthCheck> {
+    if outcomes::blocker(server).is_none() {
+        Box::pin(probes::refresh(server, cluster, ON_REQUEST)).await;
+    }
+    if let Some(blocker) = outcomes::blocker(server) {
+        return vec![blocker];
+    }
     let probe = async {
         // The check `bucket` shows the outcome. A caller that polls causes no request.
         if let Some(mirror) = collector.mirror() {
@@ -78,8 +103,9 @@ pub async fn run(
             let _ = tokio::time::timeout(wait, probe).await;
         }
     };
-    let scan = async { tokio::join!(monitor.scan(server, cluster, SCAN_WAIT), probe).0 };
-    run_after(Box::pin(scan), server, cluster, Some(collector)).await
+    let (scan, failover) = (monitor.scan(server, cluster, SCAN_WAIT), failover(cluster, STALL));
+    let (scan, failover, ()) = tokio::join!(Box::pin(scan), Box::pin(failover), probe);
+    evaluate(&Context { server, cluster, collector: Some(collector), scan }, CHECKS, failover)
 }
 
 /// Like [`run`], for a caller that polls: it reuses a recent scan and waits only briefly for a new
@@ -90,31 +116,59 @@ pub async fn poll(
     monitor: &Arc<Monitor>,
     collector: Option<&Collector>,
 ) -> Vec<HealthCheck> {
-    let scan = monitor.scan_for_metrics(server, cluster, POLL_SCAN_WAIT);
-    run_after(scan, server, cluster, collector).await
+    match outcomes::blocker(server) {
+        Some(blocker) => vec![blocker],
+        None => poll_with_scan(server, cluster, monitor, collector).await.0,
+    }
 }
 
-async fn run_after(
-    scan: impl Future<Output = Option<Arc<Scan>>>,
+/// Like [`poll`], and also returns the scan.
+pub(crate) async fn poll_with_scan(
     server: &Arc<NameServer>,
     cluster: Option<&Arc<Cluster>>,
+    monitor: &Arc<Monitor>,
     collector: Option<&Collector>,
+) -> (Vec<HealthCheck>, Option<Arc<Scan>>) {
+    let (scan, failover, ()) = tokio::join!(
+        Box::pin(monitor.scan_for_metrics(server, cluster, POLL_SCAN_WAIT)),
+        Box::pin(failover(cluster, POLLED.wait)),
+        Box::pin(probes::refresh(server, cluster, POLLED))
+    );
+    let context = Context { server, cluster, collector, scan };
+    (evaluate(&context, CHECKS, failover), context.scan)
+}
+
+/// The failed checks that calls may wait for. Makes no scan.
+pub(crate) async fn obstacles(
+    server: &Arc<NameServer>,
+    cluster: Option<&Arc<Cluster>>,
 ) -> Vec<HealthCheck> {
-    // The other checks would wait for the database, or for the disk.
-    if let Err(error) = server.store.check_available() {
-        return vec![failed("metadata", error.message, "check PostgreSQL and the server's log")];
+    if outcomes::blocker(server).is_none() {
+        Box::pin(probes::refresh(server, cluster, Freshness { wait: POLLED.wait, ..ON_REQUEST }))
+            .await;
     }
-    if let Some(fault) = server.objects.local().disk_fault() {
-        let hint = "start a standby, or replace the disk of this name server";
-        return vec![failed("disk", format!("the leader: {}", fault.cause), hint)];
+    let context = Context { server, cluster, collector: None, scan: None };
+    evaluate(&context, OBSTACLES, None).into_iter().filter(|check| !check.ok).collect()
+}
+
+/// Whether the database or the disk is known to block, so that a status request would wait.
+pub(crate) fn is_blocked(server: &NameServer) -> bool {
+    outcomes::blocker(server).is_some()
+}
+
+fn evaluate(
+    context: &Context<'_>,
+    checks: &[Check],
+    last: Option<HealthCheck>,
+) -> Vec<HealthCheck> {
+    match outcomes::blocker(context.server) {
+        Some(blocker) => vec![blocker],
+        None => checks.iter().filter_map(|check| check(context)).chain(last).collect(),
     }
-    let context = Context { server, cluster, collector, scan: scan.await };
-    let failover = Box::pin(failover(cluster)).await;
-    CHECKS.iter().filter_map(|check| check(&context)).chain(failover).collect()
 }
 
 /// Warns if the cluster has had other name servers, and none of them can take over now.
-async fn failover(cluster: Option<&Arc<Cluster>>) -> Option<HealthCheck> {
+async fn failover(cluster: Option<&Arc<Cluster>>, wait: Duration) -> Option<HealthCheck> {
     let oracle = cluster?.oracle();
     let Oracle::Shared(zookeeper) = oracle else { return None };
     let missing = async {
@@ -125,7 +179,8 @@ async fn failover(cluster: Option<&Arc<Cluster>>) -> Option<HealthCheck> {
         let others = all.into_iter().filter(|address| Some(address) != leader.as_ref());
         Ok::<_, FsError>(Some(Vec::from_iter(others)))
     };
-    let (found, hint) = match missing.await {
+    let late = |_| Err(FsError::new(Code::Unavailable, "ZooKeeper does not answer"));
+    let (found, hint) = match tokio::time::timeout(wait, missing).await.unwrap_or_else(late) {
         Ok(None) => return Some(passed("failover", "a standby is ready".into())),
         Ok(Some(others)) if others.is_empty() => return None,
         Ok(Some(others)) => (
@@ -134,11 +189,15 @@ async fn failover(cluster: Option<&Arc<Cluster>>) -> Option<HealthCheck> {
         ),
         Err(error) => (error.message, "check ZooKeeper"),
     };
-    Some(HealthCheck { warning: true, hint: hint.into(), ..passed("failover", found) })
+    Some(warning("failover", found, hint))
 }
 
 fn passed(name: &str, found: String) -> HealthCheck {
     HealthCheck { name: name.into(), ok: true, found, ..HealthCheck::default() }
+}
+
+fn warning(name: &str, found: String, hint: &str) -> HealthCheck {
+    HealthCheck { warning: true, hint: hint.into(), ..passed(name, found) }
 }
 
 fn failed(name: &str, found: String, hint: &str) -> HealthCheck {
@@ -233,6 +292,9 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
 
 /// The space for metadata if the check `space` describes a bucket or file stores.
 fn disk(context: &Context<'_>) -> Option<HealthCheck> {
+    if let Some(unwritable) = outcomes::disk_writes(context) {
+        return Some(unwritable);
+    }
     let (objects, store) = (&context.server.objects, &context.server.store);
     let hint = "enlarge the disk of the data directory, or remove small files and purge them";
     if objects.bucket().is_none() {
@@ -297,10 +359,12 @@ fn stores(context: &Context<'_>) -> Option<HealthCheck> {
     let mut impaired = context.report().map(|it| it.unresponsive.clone()).unwrap_or_default();
     impaired
         .extend(known.stores.into_iter().filter(|it| !it.fault.is_empty()).map(|it| it.address));
+    let is_unreachable = |store: &&String| outcomes::is_unreachable(context.server, store);
+    impaired.extend(membership.registered.iter().filter(is_unreachable).cloned());
     let impaired = &impaired & &membership.registered;
     let up = membership.registered.len() - impaired.len();
     let mut found = format!("{up} of {} up", membership.expected);
-    if up >= membership.expected {
+    if up >= membership.expected && membership.registering.is_empty() {
         return Some(passed("stores", found));
     }
     let down = &(&membership.absent | &impaired) - &membership.registering;
@@ -341,7 +405,7 @@ fn maintenance(context: &Context<'_>) -> Option<HealthCheck> {
     (!windows.is_empty()).then(|| passed("maintenance", found))
 }
 
-/// Fails if so many stores are full that new data lacks replicas.
+/// Warns of a full store, and fails if so many are full that new data lacks replicas.
 fn placement(context: &Context<'_>) -> Option<HealthCheck> {
     let (known, wanted) = (context.cluster?.known(), context.cluster?.membership().replicas);
     let staying = known.stores.iter().filter(|store| !store.draining);
@@ -350,14 +414,39 @@ fn placement(context: &Context<'_>) -> Option<HealthCheck> {
         return Some(failed("placement", found, "add a store, or run `dfs stores drain --undo`"));
     }
     let (full, with_room): (Vec<_>, Vec<_>) = staying.partition(|store| store.weight == 0);
+    // The check `stores` reports one that has no weight because it is faulty.
+    let has_full = full.iter().any(|store| store.fault.is_empty());
     let full: Vec<_> = full.iter().map(|store| store.address.as_str()).collect();
-    let found =
-        format!("new data gets {} of {wanted} replicas, full: {}", with_room.len(), full.join(" "));
+    let count = with_room.len().min(wanted);
+    let found = format!("new data gets {count} of {wanted} replicas, full: {}", full.join(" "));
     let hint = match known.rebalance.is_some_and(|progress| progress.active) {
         true => "data is moving to emptier stores; `dfs stores` shows the progress",
         false => "delete files or add a file store, with --rebalance-rate above 0",
     };
-    (!full.is_empty() && with_room.len() < wanted).then(|| failed("placement", found, hint))
+    match !full.is_empty() && count < wanted {
+        true => Some(failed("placement", found, hint)),
+        false => has_full.then(|| warning("placement", found, hint)),
+    }
+}
+
+/// Warns if the loss of one failure domain costs several replicas of existing or of new data.
+fn domains(context: &Context<'_>) -> Option<HealthCheck> {
+    let (wanted, known) = (context.cluster?.membership().replicas, context.cluster?.known());
+    let all = cluster::probes::domains(context.cluster?);
+    let writable = known.stores.iter().filter(|store| store.weight > 0);
+    let writable = Vec::from_iter(writable.filter_map(|store| all.get(&store.address)));
+    let (count, distinct) = (writable.len().min(wanted), BTreeSet::from_iter(writable));
+    let mut found = Vec::new();
+    if distinct.len() < count {
+        let names = Vec::from_iter(distinct.into_iter().map(String::as_str)).join(", ");
+        found.push(format!("the {count} replicas of new data share the failure domains: {names}"));
+    }
+    if let Some(scan) = context.scan.as_ref().filter(|scan| scan.in_shared_domains > 0) {
+        let objects = counted(scan.in_shared_domains, "object");
+        found.push(format!("{objects} with several replicas in one failure domain"));
+    }
+    let hint = "each replica needs a store with room on another host, or with another --host-group";
+    (!found.is_empty()).then(|| warning("domains", found.join("; "), hint))
 }
 
 fn data(context: &Context<'_>) -> Option<HealthCheck> {

@@ -4,17 +4,19 @@
 use super::{Metrics, MetricsSample, add_usage};
 use crate::cluster::Cluster;
 use crate::maintenance::availability::Monitor;
+use crate::maintenance::health;
 use crate::maintenance::last_run::Task;
 use crate::nameserver::NameServer;
 use crate::storage::metadata::records::Totals;
 use dfs_core::Result;
+use dfs_proto::health::of_status;
+use dfs_proto::v1::HealthCheck;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-/// Longest wait for the database and for a scan of the replicas, well below the timeout of a
-/// Prometheus scrape.
+/// Longest wait for the database, well below the timeout of a Prometheus scrape.
 const WAIT: Duration = Duration::from_secs(2);
 
 /// The traffic, space and maintenance state of the file system.
@@ -31,13 +33,15 @@ pub(super) struct Usage {
 }
 
 /// The values that need the disk or the database. Times are seconds since the Unix epoch.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct MetadataSample {
     pub total_bytes: u64,
     pub available_bytes: u64,
     pub inodes: u64,
     pub backup_s: Option<i64>,
     pub scrub_s: Option<i64>,
+    /// The health checks that follow from the status.
+    pub checks: Vec<HealthCheck>,
 }
 
 /// Takes one sample at a time, so that a hung database blocks at most one thread.
@@ -56,8 +60,8 @@ impl Metrics {
         monitor: &Arc<Monitor>,
     ) -> String {
         let shared = cluster.filter(|cluster| cluster.is_shared());
-        let (scan, is_metadata_up) = tokio::join!(
-            Box::pin(monitor.scan_for_metrics(server, shared, WAIT)),
+        let ((checks, scan), is_metadata_up) = tokio::join!(
+            Box::pin(health::poll_with_scan(server, shared, monitor, self.collector.as_deref())),
             self.metadata.refresh(server)
         );
         let sample = MetricsSample {
@@ -69,7 +73,10 @@ impl Metrics {
         };
         let membership = shared.map(|cluster| cluster.membership()).unwrap_or_default();
         let mut page = self.page(&sample, &membership);
-        add_usage(&mut page, &self.usage(server, is_metadata_up));
+        let usage = self.usage(server, is_metadata_up);
+        add_usage(&mut page, &usage);
+        let of_status = usage.metadata.iter().flat_map(|sample| &sample.checks);
+        super::health::add(&mut page, of_status.chain(&checks));
         let mirror = self.collector.as_ref().and_then(|collector| collector.mirror());
         super::bucket::add(&mut page, server, mirror.map(|mirror| &**mirror));
         page.text()
@@ -85,7 +92,7 @@ impl Metrics {
             fullest_quota_percent: percents.max().unwrap_or(0),
             is_gc_suspended,
             is_metadata_up,
-            metadata: *self.metadata.last.borrow(),
+            metadata: self.metadata.last.borrow().clone(),
             now_s: server.clock.wall().seconds,
         }
     }
@@ -118,5 +125,6 @@ fn sample(server: &NameServer) -> Result<MetadataSample> {
         inodes: status.inodes,
         backup_s: Task::Backup.last_run(server)?,
         scrub_s: Task::Scrub.last_run(server)?,
+        checks: of_status(&status).into(),
     })
 }

@@ -2,21 +2,52 @@
 //! so they carry the result.
 
 use super::local::LocalReplicas;
+use crate::clock::{Clock, SystemClock};
+use dfs_core::outcome::Verdict;
+use dfs_core::{Code, Result};
 use dfs_proto::v1::{StoreCondition, StoreInfo};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Another store is reported once it has not answered for this long.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
+/// An index that has refused a write is tried again after this time.
+const INDEX_RETRY: Duration = Duration::from_secs(5);
 
 /// The condition of a store, and its cause unless that is healthy.
 pub(super) type Condition = (StoreCondition, String);
 
 impl LocalReplicas {
-    /// The result of the last check of the disk.
+    /// Records a write to the index. Its other errors are regular replies.
+    pub(super) fn note_indexing(&self, written: &Result<()>) {
+        let fault = written.as_ref().err().filter(|error| error.code == Code::Io);
+        // A full disk is not a faulty one.
+        let fault = fault.filter(|_| self.objects.room() != Ok(0));
+        let result = fault.map_or(Ok(()), |error| Err(error.message.clone()));
+        self.indexing.lock().record(SystemClock.now(), result);
+    }
+
+    /// Tries a failed index again, because no new data arrives that would.
+    fn retry_index(self: &Arc<Self>) {
+        let (now, mut outcome) = (SystemClock.now(), self.indexing.lock());
+        let is_recent = outcome.has_ended_since(now - INDEX_RETRY);
+        if outcome.failures() == 0 || is_recent || outcome.running_for(now).is_some() {
+            return;
+        }
+        outcome.begin(now);
+        let me = self.clone();
+        dfs_threads::spawn(async move {
+            me.note_indexing(&me.spawn_blocking(|local| local.copies.probe_writing()).await);
+        });
+    }
+
+    /// The result of the last check of the disk, and of the last write to the index.
     pub(super) fn condition(&self) -> Condition {
         match self.objects.disk_fault() {
-            None => Condition::default(),
+            None => match self.indexing.lock().verdict(SystemClock.now(), Duration::MAX) {
+                Verdict::Failing { cause, .. } => (StoreCondition::ReadOnly, cause),
+                Verdict::Unknown | Verdict::Ok { .. } => Condition::default(),
+            },
             Some(fault) if fault.is_readable => (StoreCondition::ReadOnly, fault.cause),
             Some(fault) => (StoreCondition::Failed, fault.cause),
         }
@@ -24,6 +55,7 @@ impl LocalReplicas {
 
     /// The usage and the condition of this store.
     pub(super) async fn heartbeat_info(self: &Arc<Self>) -> StoreInfo {
+        self.retry_index();
         let (mut info, mut condition) = (self.reporter.store().clone(), self.condition());
         info.measurement = self.reporter.next_measurement();
         // Before the index is read, so that a write that ends meanwhile is counted.

@@ -6,9 +6,11 @@ use super::replica_index::PAGE;
 use super::{ReplicaIndex, Reporter, copy_of, interrupted, now_s};
 use crate::storage::objects::{Depth, Entry, Health, ObjectStore};
 use dfs_core::extent::ObjectName;
+use dfs_core::outcome::Outcome;
 use dfs_core::{Code, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -19,6 +21,8 @@ pub(super) struct LocalReplicas {
     pub(super) reporter: Reporter,
     pub(super) threads: Threads,
     pub(super) drain: DrainGate,
+    /// The outcome of writes to the index.
+    pub(super) indexing: Mutex<Outcome>,
 }
 
 impl LocalReplicas {
@@ -103,7 +107,9 @@ impl LocalReplicas {
     /// See [`ReplicaIndex::put`].
     pub(super) async fn put(self: &Arc<Self>, copy: &v1::Copy, is_new: bool) -> Result<()> {
         let copy = copy.clone();
-        self.spawn_blocking(move |local| local.copies.put(&copy, is_new)).await
+        let put = self.spawn_blocking(move |local| local.copies.put(&copy, is_new)).await;
+        self.note_indexing(&put);
+        put
     }
 
     /// Records tombstones and removes their replicas. For each new tombstone, returns whether there

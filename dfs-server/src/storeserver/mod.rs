@@ -60,6 +60,9 @@ use names::Name;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
 
+/// The replicas in one part of a registration: about 30 kB, which delays no heartbeat for long.
+pub(crate) const REGISTRATION_PART: usize = 1024;
+
 /// A file store: its objects, its replica index and its connections to the cluster.
 pub struct FileStore {
     /// Its advertised address.
@@ -90,8 +93,9 @@ impl FileStore {
         let drain = DrainGate::default();
         // A drain outlasts a restart, also while no name server is reachable.
         drain.update(&address, Some(&view.info()), false);
+        let (local, indexing) = (objects.clone(), Default::default());
         let local =
-            Arc::new(LocalReplicas { objects: objects.clone(), copies, reporter, threads, drain });
+            Arc::new(LocalReplicas { objects: local, copies, reporter, threads, drain, indexing });
         Arc::new(FileStore {
             binding: Binding::new(local.clone(), view.clone()),
             store_id: StoreId::default(),

@@ -142,6 +142,14 @@ impl ReplicaIndex {
         self.lock().execute(write, (name, value)).map(drop).map_err(failed)
     }
 
+    /// Commits a transaction that leaves no row behind.
+    pub(super) fn probe_writing(&self) -> Result<()> {
+        let mut table = self.lock();
+        let change = table.transaction().map_err(failed)?;
+        let write = "INSERT INTO note VALUES ('', x''); DELETE FROM note WHERE name = ''";
+        change.execute_batch(write).and_then(|()| change.commit()).map_err(failed)
+    }
+
     /// The entries that `rest`, the end of a query of the table `copy`, selects.
     fn select(&self, rest: &str, params: impl Params) -> Result<Vec<v1::Copy>> {
         let (table, read) = (self.lock(), format!("SELECT {COLUMNS} FROM copy {rest}"));
@@ -289,7 +297,12 @@ impl ReplicaIndex {
 
     /// The next page of entries after a name, in name order.
     pub fn page(&self, after: &str) -> Result<Vec<v1::Copy>> {
-        self.select(&format!("WHERE name > ?1 ORDER BY name LIMIT {PAGE}"), [after])
+        self.first(PAGE, after)
+    }
+
+    /// The first `count` entries after a name, in name order.
+    pub(super) fn first(&self, count: usize, after: &str) -> Result<Vec<v1::Copy>> {
+        self.select(&format!("WHERE name > ?1 ORDER BY name LIMIT {count}"), [after])
     }
 
     /// The number and total size of the replicas. Whole files count through their objects.

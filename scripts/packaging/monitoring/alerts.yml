@@ -59,6 +59,57 @@ groups:
           remedy: >-
             Check the latency of the disk or database. `dfs top` shows the busiest clients, and `dfs
             clients` the unreachable ones.
+      - alert: DfsStandbyNotReady
+        expr: dfs_standby_ready == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby {{ $labels.instance }} could not take over"
+          remedy: "Read its log, which names the cause."
+  # Every check of `dfs health` on the server, including those that a later release adds.
+  - name: dfs-health
+    rules:
+      - alert: DfsCommitsFailing
+        expr: dfs_health_status{check="commits"} == 2
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Changes to the metadata fail or hang on {{ $labels.instance }}"
+          remedy: "Run `dfs health`, and check the locks, privileges and space of the database."
+      - alert: DfsNoStandby
+        expr: dfs_health_status{check="failover"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "No standby can take over from {{ $labels.instance }}"
+          remedy: "Start a standby. One that is running logs why it cannot lead."
+      - alert: DfsReplicasShareDomain
+        expr: dfs_health_status{check="domains"} > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "One host or group holds several replicas of the same data"
+          remedy: "Add a file store on another host, or correct the --host-group of the stores."
+      - alert: DfsHealthCheckFailed
+        expr: dfs_health_status{check!="commits"} == 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The check {{ $labels.check }} fails on {{ $labels.instance }}"
+          remedy: "Run `dfs health`, which names the cause and the action."
+      - alert: DfsHealthCheckWarning
+        expr: dfs_health_status{check!~"bucket|domains|failover|quotas"} == 1
+        for: 1h
+        labels:
+          severity: info
+        annotations:
+          summary: "The check {{ $labels.check }} warns on {{ $labels.instance }}"
+          remedy: "Run `dfs health`, which names the cause and the action."
   - name: dfs-data
     rules:
       - alert: DfsDataLost
@@ -186,6 +237,22 @@ groups:
         annotations:
           summary: "The mount {{ $labels.instance }} cannot reach the server"
           remedy: "Run `dfs status` on that machine, and check its network path to the server."
+      - alert: DfsMountStoreUnreachable
+        expr: dfs_mount_stores_unreachable > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The mount {{ $labels.instance }} cannot reach {{ $value }} file stores"
+          remedy: "Run `dfs health` on that machine, and check its network path to the stores."
+      - alert: DfsMountCacheFailed
+        expr: dfs_mount_cache_failed == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The mount {{ $labels.instance }} cannot use its cache, so writes fail"
+          remedy: "Repair the disk of the cache, or mount with cache=DIR."
       - alert: DfsMountErrors
         expr: increase(dfs_mount_errors_total[10m]) > 0
         for: 1m

@@ -22,7 +22,7 @@ pub struct Store {
 
 impl Store {
     /// Its failure domain.
-    pub(super) fn domain(&self) -> &str {
+    pub fn domain(&self) -> &str {
         match self.group.as_str() {
             "" => self.address.rsplit_once(':').map_or(&self.address, |(host, _)| host),
             group => group,

@@ -110,6 +110,13 @@ pub trait MetaStore: Read + Send + Sync {
     fn check_available(&self) -> Result<()> {
         Ok(())
     }
+    /// Fails or blocks as a commit would, but changes no row and keeps the position.
+    #[doc(hidden)]
+    fn probe_commit(&self) -> Result<()> {
+        self.flush()?;
+        // A store with a log applies it for this.
+        self.inodes().map(drop)
+    }
     /// The current leader epoch.
     fn epoch(&self) -> Result<u16>;
     /// Raises the leader epoch durably and returns the new one; every later commit with an older

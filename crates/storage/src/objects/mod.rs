@@ -120,6 +120,8 @@ struct Inner {
     /// The cached size of the quarantine. Held while the quarantine changes.
     quarantine: Mutex<Option<Totals>>,
     disk_fault: Mutex<Option<probe::DiskFault>>,
+    /// The name and length of an object that the disk has refused. Checks repeat that write.
+    failed_write: Mutex<Option<(ObjectName, u64)>>,
 }
 
 impl ObjectStore {
@@ -154,6 +156,7 @@ impl ObjectStore {
             broken: AtomicBool::new(false),
             quarantine: Mutex::new(None),
             disk_fault: Mutex::new(None),
+            failed_write: Mutex::new(None),
         };
         Ok((ObjectStore { inner: Arc::new(inner) }, repair))
     }

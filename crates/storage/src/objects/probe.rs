@@ -2,13 +2,15 @@
 
 use super::{ObjectStore, TEMP};
 use crate::disk;
-use dfs_core::{Code, Result};
+use dfs_core::extent::ObjectName;
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::object_file::name;
 use dfs_threads::Threads;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Read};
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -16,6 +18,8 @@ use tokio::time::{sleep, timeout};
 
 /// A disk that takes longer to sync one block counts as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// With less room to spare, concurrent writes may explain a lack of space.
+const ROOM_MARGIN: u64 = 2 * dfs_core::limits::STRIPE_UNIT;
 
 /// Why a disk takes no writes.
 #[derive(Clone, Debug)]
@@ -53,7 +57,7 @@ impl ObjectStore {
     }
 
     fn check_disk(&self) -> Option<DiskFault> {
-        let error = self.probe_writing().and_then(|()| self.probe_directories()).err()?;
+        let error = self.probe_disk().err()?;
         Some(match self.probe_reading() {
             Ok(()) => DiskFault { cause: error.message, is_readable: true },
             Err(error) => DiskFault { cause: error.message, is_readable: false },
@@ -70,20 +74,57 @@ impl ObjectStore {
         *fault = new;
     }
 
-    /// Writes and syncs one block. A full disk passes. Fails with `Io`.
-    fn probe_writing(&self) -> Result<()> {
-        let (directory, named) = (self.inner.dir.join(TEMP), self.temp());
-        let file = disk::open_unnamed(&directory).or_else(|_| File::create(named.path()));
-        let written = file.and_then(|mut file| {
-            file.write_all(&[0; disk::BLOCK])?;
-            file.sync_data()
-        });
-        match written
-            .map_err(|e| disk::failed(format_args!("write in {}", directory.display()), &e))
-        {
-            Err(error) if error.code == Code::NoSpace => Ok(()),
+    /// Checks once that the disk takes writes. Fails with `Io`, or with `NoSpace` if it refuses
+    /// data although it reports free space.
+    #[doc(hidden)]
+    pub fn probe_disk(&self) -> Result<()> {
+        let written = self.probe_writing(&self.inner.dir.join(TEMP), disk::BLOCK as u64);
+        self.unless_full(written, disk::BLOCK as u64)?;
+        self.probe_directories()?;
+        // A fault may affect only large files, or one directory.
+        let Some((object, len)) = *self.inner.failed_write.lock() else { return Ok(()) };
+        if self.has_room_for(len) {
+            let leaf = name::leaf(object.ino);
+            self.inner.durable_leaves.lock()[usize::from(leaf)] = false;
+            let written = self.ensure_leaf(leaf).and_then(|()| {
+                let path = self.leaf_path(leaf);
+                require_writable(&path)?;
+                self.probe_writing(&path, len)
+            });
+            self.unless_full(written, len)?;
+        }
+        self.inner.failed_write.lock().take_if(|failed| *failed == (object, len));
+        Ok(())
+    }
+
+    /// Has the checks repeat a write that the disk has refused, until it succeeds.
+    pub(super) fn note_failed_write(&self, object: ObjectName, len: u64, error: &FsError) {
+        if matches!(error.code, Code::Io | Code::NoSpace) {
+            *self.inner.failed_write.lock() = Some((object, len));
+        }
+    }
+
+    fn has_room_for(&self, len: u64) -> bool {
+        self.room().is_ok_and(|room| room >= len + ROOM_MARGIN)
+    }
+
+    /// A full disk is not a faulty one: its free space already keeps new data away.
+    fn unless_full(&self, written: Result<()>, len: u64) -> Result<()> {
+        match written {
+            Err(error) if error.code == Code::NoSpace && !self.has_room_for(len) => Ok(()),
             written => written,
         }
+    }
+
+    /// Writes and syncs a temporary file.
+    fn probe_writing(&self, directory: &Path, len: u64) -> Result<()> {
+        let named = self.temp();
+        let file = disk::open_unnamed(directory).or_else(|_| File::create(named.path()));
+        let written = file.and_then(|mut file| {
+            io::copy(&mut io::repeat(0).take(len), &mut file)?;
+            file.sync_data()
+        });
+        written.map_err(|e| disk::failed(format_args!("write in {}", directory.display()), &e))
     }
 
     /// Checks that the directories above the leaves take new entries, and has missing ones created
@@ -117,6 +158,31 @@ impl ObjectStore {
         });
         read.map_err(|e| disk::failed(format_args!("read {}", self.inner.dir.display()), &e))
     }
+}
+
+fn require_writable(directory: &Path) -> Result<()> {
+    // With the dot, a file in place of the directory fails too.
+    access(directory.join("."), Access::WRITE_OK).map_err(|errno| {
+        disk::failed(format_args!("write in {}", directory.display()), &errno.into())
+    })
+}
+
+#[test]
+fn regression_check_repeats_a_failed_write_until_it_succeeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = super::Options { durability: crate::Durability::Strict, reserve: 0 };
+    let (store, _) = ObjectStore::open(dir.path(), options).unwrap();
+    let object = ObjectName { ino: dfs_core::Ino(7), born: 1, n: 0 };
+    let leaf = store.leaf_path(name::leaf(object.ino));
+    fs::create_dir_all(leaf.parent().unwrap()).unwrap();
+    fs::write(&leaf, b"").unwrap();
+    let mut writer = store.create(object, 1).unwrap();
+    writer.write(b"x", crc32c::crc32c(b"x")).unwrap();
+    writer.finish().unwrap_err();
+    assert!(store.check_disk().is_some() && store.check_disk().is_some());
+    fs::remove_file(&leaf).unwrap();
+    assert!(store.check_disk().is_none());
+    assert_eq!(fs::read_dir(leaf).unwrap().count(), 0);
 }
 
 #[test]

@@ -80,7 +80,8 @@ impl Writer {
             .create_new(true)
             .mode(0o600)
             .open(&temp.path)
-            .map_err(|e| disk::failed(format_args!("create {}", temp.path.display()), &e))?;
+            .map_err(|e| disk::failed(format_args!("create {}", temp.path.display()), &e))
+            .inspect_err(|error| store.note_failed_write(name, len, error))?;
         let table = Vec::with_capacity(format::blocks(len) as usize);
         let buffer = (len >= DIRECT_STEP as u64).then(|| store.inner.buffers.take());
         let out = Output::new(file, buffer);
@@ -113,7 +114,9 @@ impl Writer {
         }
         self.store.inner.bytes_written.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         let result = self.out.write(chunk);
-        result.map_err(|e| disk::failed(format_args!("write {}", name::text(self.name)), &e))
+        result
+            .map_err(|e| disk::failed(format_args!("write {}", name::text(self.name)), &e))
+            .inspect_err(|error| self.store.note_failed_write(self.name, self.len, error))
     }
 
     fn wrong_length(&self, got: u64) -> FsError {
@@ -147,7 +150,12 @@ impl Writer {
     /// Fails with `Invalid` (fewer bytes than declared), `Exists` (different content), `NoSpace` or
     /// `Io`. A failure leaves nothing behind, except that the object may exist if the last sync
     /// failed.
-    pub fn finish(mut self) -> Result<()> {
+    pub fn finish(self) -> Result<()> {
+        let (store, name, len) = (self.store.clone(), self.name, self.len);
+        self.complete().inspect_err(|error| store.note_failed_write(name, len, error))
+    }
+
+    fn complete(mut self) -> Result<()> {
         if self.written != self.len {
             return Err(self.wrong_length(self.written));
         }

@@ -162,6 +162,10 @@ impl Services {
 
     /// See `Admin.Health`.
     pub(super) async fn check_health(&self, req: HealthReq) -> Result<HealthRep> {
+        if req.obstacles_only {
+            let checks = Box::pin(health::obstacles(&self.server, self.shared_cluster())).await;
+            return Ok(HealthRep { fail: None, checks });
+        }
         let mut checks =
             health::run(&self.server, self.shared_cluster(), &self.monitor, &self.collector).await;
         if !self.peer.is_admin() || self.is_for(req.user).is_err() {

@@ -84,15 +84,14 @@ fn prometheus(text: String) -> Response {
 
 /// Runs the checks of `dfs health`. Only an administrator sees the paths of affected files.
 pub async fn health_checks(State(http): State<Http>, _: NoQuery) -> Answer {
-    let mut checks = Vec::new();
-    // Otherwise there is no status, and the check `metadata` reports why.
-    if http.server.store.check_available().is_ok() {
-        let status = StatusRep { secured: http.security.is_some(), ..http.server.status()? };
-        checks.extend(of_status(&status));
-    }
     let cluster = http.cluster.as_ref().filter(|cluster| cluster.is_shared());
     let polled = health::poll(&http.server, cluster, &http.monitor, http.collector.as_deref());
-    checks.extend(Box::pin(polled).await);
+    let mut checks = Box::pin(polled).await;
+    // Otherwise there is no status, and the one failed check reports why.
+    if !health::is_blocked(&http.server) {
+        let status = StatusRep { secured: http.security.is_some(), ..http.server.status()? };
+        checks = of_status(&status).into_iter().chain(checks).collect();
+    }
     if !http.is_admin() {
         checks.iter_mut().for_each(|check| check.paths.clear());
     }

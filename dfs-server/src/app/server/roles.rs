@@ -1,12 +1,13 @@
 //! The process roles of a cluster: file store and leading name server.
 
-use super::connections::{Listeners, WorkerPool, bind};
+use super::connections::{Listeners, WorkerPool};
 use super::election::Leadership;
+use super::ports::Ports;
 use super::{DRAIN, Signals, address, advertise, announce, ballast};
 use crate::api::grpc::{ClusterState, StoreService};
 use crate::api::http;
 use crate::app::cli::{Options, Role};
-use crate::auth::{Acceptor, Audit, Authenticator, Security, StoreIdentity, enrollment};
+use crate::auth::{Acceptor, Audit, Authenticator, Security, StoreIdentity};
 use crate::clock::SystemClock;
 use crate::cluster::{Cluster, Replicas};
 use crate::metrics;
@@ -17,52 +18,11 @@ use crate::storeserver::{FileStore, LeaderDiscovery, Peers, ReplicaIndex, Report
 use crate::tasks::Tasks;
 use crate::timers::timers;
 use anyhow::Result;
-use dfs_core::{Code, FsError};
 use dfs_oracle::{Access, LeaderLookup};
 use dfs_proto::v1::StoreInfo;
 use dfs_threads::Threads;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::sleep;
-
-/// The delay between attempts to join a cluster.
-const JOIN_PAUSE: Duration = Duration::from_secs(2);
-
-/// Joins the cluster of `--join` as soon as it is reachable, and returns the options with what the
-/// invitation supplies. Must not be called inside a runtime.
-pub fn joined(options: &Options) -> Result<Options> {
-    let mut options = options.clone();
-    let Some(invitation) = &options.join else { return Ok(options) };
-    let mut known = enrollment::joined(&options.data, invitation);
-    let joined = loop {
-        match known.take().map_or_else(|| Ok(enrollment::join(&options.data, invitation)?.0), Ok) {
-            Err(FsError { code: Code::Unavailable, message }) => {
-                tracing::warn!(cause = message, "waiting to join the cluster");
-                std::thread::park_timeout(JOIN_PAUSE);
-            }
-            joined => break joined?,
-        }
-    };
-    let (cluster, role) =
-        (&mut options.cluster, if joined.is_name_server { Role::Name } else { Role::Store });
-    anyhow::ensure!(
-        [Role::All, role].contains(&cluster.role),
-        "the invitation is for another --role"
-    );
-    cluster.role = role;
-    if cluster.oracle.is_none() && cluster.names.is_empty() {
-        cluster.oracle = joined.oracle;
-        if cluster.oracle.is_none() {
-            anyhow::ensure!(
-                role == Role::Store,
-                "a standby needs a leader that runs with --oracle"
-            );
-            cluster.names = invitation.server.split(',').map(str::to_owned).collect();
-        }
-    }
-    cluster.check_with(options.bucket.is_some()).map_err(anyhow::Error::msg)?;
-    Ok(options)
-}
 
 /// Refuses settings with which this process cannot take part in its cluster.
 pub fn check(options: &Options) -> Result<()> {
@@ -107,6 +67,7 @@ pub async fn run_store(
     tasks: &Tasks,
 ) -> Result<()> {
     anyhow::ensure!(!address(options).is_empty(), "a file store must listen on HOST:PORT");
+    let ports = Ports::reserve(options)?;
     let leaders = match &options.cluster.oracle {
         Some(cluster) => LeaderDiscovery::Asked(LeaderLookup::new(cluster)),
         None => LeaderDiscovery::Listed(options.cluster.names.clone()),
@@ -121,14 +82,13 @@ pub async fn run_store(
     let service = StoreService(store.clone());
     let routes = if joined.is_some() { service.guarded() } else { service.routes() };
     let acceptor = Acceptor::new(joined.clone().map(|joined| joined as Arc<dyn Authenticator>));
-    if let Some(address) = options.metrics {
+    if let Some(port) = ports.metrics {
         let store = store.clone();
         let router = http::metrics_router(move || store_metrics(store.clone()));
-        let listener = bind(address).await?;
-        listeners.spawn(http::serve(listener, router, None, listeners.stopped()));
+        listeners.spawn(http::serve(port.listen()?, router, None, listeners.stopped()));
     }
-    for listen in &options.listen {
-        workers.listen(&mut listeners, listen, &acceptor, &routes).await?;
+    for port in ports.rpc {
+        workers.listen(&mut listeners, port, &acceptor, &routes)?;
     }
     if let Some(joined) = &joined {
         tasks.spawn("certificate renewal", keep_certified(joined.clone(), store.clone()));
@@ -182,10 +142,6 @@ pub async fn start_cluster(
 ) -> Result<Option<ClusterState>> {
     let address = address(options);
     if address.is_empty() {
-        anyhow::ensure!(
-            !options.cluster.plan.is_shared,
-            "file stores need a name server at HOST:PORT"
-        );
         return Ok(None);
     }
     let peers = Peers::new(security.map(Security::encrypted).transpose()?);
@@ -201,6 +157,11 @@ pub async fn start_cluster(
     }
     tasks.spawn("naming", cluster.clone().keep_naming());
     if cluster.is_shared() {
+        // With a term of office, the disk is being checked already.
+        if let Some(own) = own.as_ref().filter(|_| leading.term.is_none()) {
+            let checks = own.objects.clone().run_disk_checks(Threads::Many, timers().disk_check());
+            tasks.spawn("disk check", checks);
+        }
         tasks.spawn("repair", cluster.clone().run_repair());
         tasks.spawn("metadata records", cluster.clone().keep_records());
         tasks.spawn("rebalancing", cluster.clone().keep_balanced());

@@ -4,7 +4,9 @@ mod authentication;
 mod cluster;
 mod drain;
 mod growth;
+mod health;
 mod single;
+mod starts;
 
 use crate::cluster::site::{Server, until};
 use crate::harness::Running;

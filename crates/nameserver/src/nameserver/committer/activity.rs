@@ -2,6 +2,7 @@
 
 use super::change_log::ChangeLog;
 use super::feed::Feed;
+use crate::outcomes::Outcomes;
 use crate::storage::metadata::Batch;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -51,6 +52,9 @@ pub struct Activity {
     /// The rows for the copy of the metadata in a bucket.
     #[doc(hidden)]
     pub changes: ChangeLog,
+    /// How commits and background tasks have fared.
+    #[doc(hidden)]
+    pub outcomes: Outcomes,
     /// The changes for mounts that raise events.
     pub(crate) feed: Arc<Feed>,
 }

@@ -7,10 +7,11 @@ use super::recount::{Recount, recount};
 use super::{AnswerKey, Done, Edit, Job, Setup, Work, counts};
 use crate::nameserver::op::{self, Allocate, Flush, Op, Outcome, Txn};
 use crate::nameserver::resolve::Context;
+use crate::outcomes::Task;
 use crate::storage::metadata::records::{Settings, Stored, Table};
 use crate::storage::metadata::{Batch, Durability, Overlay};
 use dfs_core::access::Credentials;
-use dfs_core::{Ino, Result};
+use dfs_core::{Code, Ino, Result};
 use tokio::time::Instant;
 
 /// Files whose home one commit corrects.
@@ -39,7 +40,7 @@ impl Batches {
         if self.unflushed.is_none() {
             return;
         }
-        let failed = self.setup.store.flush().err();
+        let failed = self.observed(|| self.setup.store.flush()).err();
         if let Some(error) = &failed {
             tracing::error!(%error, "metadata could not be flushed");
         }
@@ -106,7 +107,7 @@ impl Batches {
         if !batch.is_empty() {
             let durability = if durable { Durability::Strict } else { Durability::Relaxed };
             let seq = self.setup.seq.lock().expect("no panic under this lock").next();
-            self.setup.store.commit(self.setup.epoch, seq, batch, durability)?;
+            self.observed(|| self.setup.store.commit(self.setup.epoch, seq, batch, durability))?;
             self.setup.activity.committed(batch);
             // A strict commit flushes everything before it, too.
             self.unflushed = match durable {
@@ -114,10 +115,25 @@ impl Batches {
                 false => self.unflushed.or_else(|| Some(Instant::now())),
             };
         } else if durable && self.unflushed.is_some() {
-            self.setup.store.flush()?;
+            self.observed(|| self.setup.store.flush())?;
             self.unflushed = None;
         }
         Ok(())
+    }
+
+    /// Runs a write of the store, and records its outcome.
+    fn observed(&self, write: impl FnOnce() -> Result<()>) -> Result<()> {
+        let (outcomes, clock) = (&self.setup.activity.outcomes, &self.setup.clock);
+        outcomes.begin(Task::Commit, clock.now());
+        let written = write();
+        match &written {
+            // The batch was at fault.
+            Err(error) if error.code == Code::Invalid => {
+                outcomes.with(Task::Commit, |outcome| outcome.cancel());
+            }
+            written => outcomes.record(Task::Commit, clock.now(), written.as_ref().err()),
+        }
+        written
     }
 
     /// Writes the effects of the jobs and all rows that are derived from them.

@@ -75,7 +75,18 @@ impl Admin<'_> {
 
     /// The server's own health checks; `None` from an earlier release, which has none.
     pub async fn health(&self) -> Result<Option<Vec<HealthCheck>>> {
-        let reply = self.service().health(HealthReq { user: self.connection.user() }).await;
+        self.checks(false).await
+    }
+
+    /// The failed checks that calls may wait for, such as that of the database or of a store.
+    pub async fn obstacles(&self) -> Result<Vec<HealthCheck>> {
+        let checks = self.checks(true).await?.unwrap_or_default();
+        Ok(checks.into_iter().filter(|check| !check.ok).collect())
+    }
+
+    async fn checks(&self, obstacles_only: bool) -> Result<Option<Vec<HealthCheck>>> {
+        let request = HealthReq { user: self.connection.user(), obstacles_only };
+        let reply = self.service().health(request).await;
         match decode(reply) {
             Ok(reply) => Ok(Some(reply.checks)),
             // Such a server refuses an unknown `Admin` call to clients that are not operators.

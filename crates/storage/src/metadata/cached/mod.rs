@@ -375,6 +375,10 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         self.store.check_available()
     }
 
+    fn probe_commit(&self) -> Result<()> {
+        self.store.probe_commit()
+    }
+
     fn epoch(&self) -> Result<u16> {
         self.store.epoch()
     }

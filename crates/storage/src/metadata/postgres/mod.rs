@@ -21,6 +21,7 @@ mod monitor;
 mod password;
 mod position;
 mod read;
+mod requirements;
 mod schema;
 mod snapshot;
 mod table;
@@ -34,12 +35,13 @@ pub use database::Divergence;
 use super::codec::{past, stripe};
 use super::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row, Stripe};
 use address::Address;
-use connection::{Failure, Query};
+use connection::Failure;
 use database::{Database, Primary, State};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, Result, Seq};
 use locate::{SEARCH_PAUSE, WaitLog, WritableServer};
+use position::Position;
 use schema::Contents;
 use snapshot::Snapshot;
 use std::path::Path;
@@ -67,20 +69,37 @@ impl PostgresStore {
     /// [`MetaStore::raise_epoch`]. Fails with `Invalid` (a bad string), `Unavailable`,
     /// `NotSupported` (a newer format) or `Io` (a rejected login).
     pub fn open(url: &str) -> Result<PostgresStore> {
-        PostgresStore::connect(url, false)
+        PostgresStore::connect(url, Opening::Once)
     }
 
     /// As [`open`](PostgresStore::open), but waits for as long as the database is unavailable.
     pub fn open_when_available(url: &str) -> Result<PostgresStore> {
-        PostgresStore::connect(url, true)
+        PostgresStore::connect(url, Opening::WhenAvailable)
     }
 
-    fn connect(url: &str, waits: bool) -> Result<PostgresStore> {
+    /// As [`open_when_available`](PostgresStore::open_when_available). Also fails with `Invalid` if
+    /// the encoding of the database or the privileges of the role do not suffice for a leader.
+    #[doc(hidden)]
+    pub fn open_to_lead(url: &str) -> Result<PostgresStore> {
+        PostgresStore::connect(url, Opening::ToLead)
+    }
+
+    /// Fails if [`open_to_lead`](PostgresStore::open_to_lead) would fail or wait now. It logs in
+    /// again, because open connections outlast a change of the password or certificate.
+    #[doc(hidden)]
+    pub fn check_can_lead(&self) -> Result<()> {
+        self.run(|database| async move {
+            let found = Box::pin(contact(&database.address, Opening::ToLead, |_| true)).await;
+            found.map(drop).map_err(|failure| failure.into_error("open the metadata"))
+        })
+    }
+
+    fn connect(url: &str, opening: Opening) -> Result<PostgresStore> {
         let address = Address::parse(url, |name| std::env::var(name).ok())?;
         tls::Mode::of(&address)?;
         let thread = IoThread::start()?;
         let (address, found) = thread.wait(async move {
-            let found = first_contact(&address, waits).await;
+            let found = first_contact(&address, opening).await;
             Ok((address, found.map_err(|failure| failure.into_error("open the metadata"))?))
         })?;
         let primary = Primary { endpoint: found.endpoint, generation: 0 };
@@ -112,17 +131,39 @@ impl PostgresStore {
     }
 }
 
-async fn first_contact(address: &Address, waits: bool) -> Result<WritableServer, Failure> {
+/// What opening a store waits for and checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opening {
+    Once,
+    WhenAvailable,
+    ToLead,
+}
+
+/// One attempt to find a server with all tables or none. `is_expected` is that of `locate`.
+async fn contact(
+    address: &Address,
+    opening: Opening,
+    is_expected: fn(&Position) -> bool,
+) -> Result<WritableServer, Failure> {
+    let found = locate::locate(address, is_expected).await?;
+    if matches!(found.contents, Contents::Incomplete(_)) {
+        return Err(locate::incomplete(&found.contents));
+    }
+    if opening == Opening::ToLead {
+        let check = Box::pin(requirements::check(&found.connection, &found.contents));
+        locate::with_timeout(check).await?;
+    }
+    Ok(found)
+}
+
+async fn first_contact(address: &Address, opening: Opening) -> Result<WritableServer, Failure> {
     let mut log = WaitLog::default();
     loop {
-        let failure = match locate::locate(address, |_| false).await {
-            Ok(found) if matches!(found.contents, Contents::Incomplete(_)) => {
-                locate::incomplete(&found.contents)
-            }
+        let failure = match contact(address, opening, |_| false).await {
             Ok(found) => return Ok(found),
             Err(failure) => failure,
         };
-        if !waits || matches!(failure, Failure::Permanent(_)) {
+        if opening == Opening::Once || matches!(failure, Failure::Permanent(_)) {
             return Err(failure);
         }
         log.waiting(&failure);
@@ -229,14 +270,12 @@ impl MetaStore for PostgresStore {
         self.flush_commits()
     }
 
+    fn probe_commit(&self) -> Result<()> {
+        self.commit_nothing()
+    }
+
     fn index_names(&self) -> Result<()> {
-        self.run(|database| async move {
-            let index = Query::new("CREATE INDEX IF NOT EXISTS named ON dentry (ino)");
-            let index = index.within(Duration::from_hours(1));
-            let _writer = database.writer.lock().await;
-            let created = database.query(&index).await;
-            created.map(drop).map_err(|failure| database.failed("index the names", failure))
-        })
+        self.create_name_index()
     }
 
     fn first_stripes(&self, inos: &[Ino]) -> Result<Vec<Option<Stripe>>> {

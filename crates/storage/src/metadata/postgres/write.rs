@@ -9,14 +9,18 @@ use super::database::Database;
 use super::hints::RowAddress;
 use super::position::{self, ExpectedPosition, LIMITS, Position};
 use super::schema::{self, Contents};
-use super::{PostgresStore, table};
+use super::{PostgresStore, requirements, table};
 use crate::metadata::{Batch, Durability, Read};
 use dfs_core::{Code, FsError, Result, Seq};
 use rand::TryRng;
+use std::borrow::Cow;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The timeout for creating the tables and for raising the epoch.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for indexing a large table.
+const INDEX_TIMEOUT: Duration = Duration::from_hours(1);
 
 impl PostgresStore {
     /// See [`MetaStore::raise_epoch`](crate::metadata::MetaStore::raise_epoch).
@@ -26,6 +30,7 @@ impl PostgresStore {
             let _writer = database.writer.lock().await;
             *database.expected.lock() = None;
             database.hints.answers.record(None);
+            read_encoding(&database).await?;
             // An attempt that is sent again may raise the epoch twice, which is harmless.
             let raise = Query::new(format!(
                 "UPDATE leader SET epoch = epoch + 1,
@@ -79,6 +84,26 @@ impl PostgresStore {
         Ok(*self.cookie_key.get_or_init(|| key))
     }
 
+    /// See [`MetaStore::index_names`](crate::metadata::MetaStore::index_names). Even a `CREATE
+    /// INDEX` that has nothing to do waits for a running `VACUUM`, and all commits wait behind it.
+    pub(super) fn create_name_index(&self) -> Result<()> {
+        self.run(|database| async move {
+            let failed = |failure| database.failed("index the names", failure);
+            let found = database.read(&Query::new(schema::HAS_NAME_INDEX)).await.map_err(failed)?;
+            if found.iter().all(|row| row.get(0)) {
+                return Ok(());
+            }
+            let create = Query::new(format!(
+                "DO $$ BEGIN LOCK TABLE dentry IN SHARE MODE NOWAIT; {};
+                 EXCEPTION WHEN lock_not_available THEN
+                   RAISE 'the table dentry is locked, probably by VACUUM'; END $$",
+                schema::NAME_INDEX
+            ));
+            let _writer = database.writer.lock().await;
+            database.query(&create.within(INDEX_TIMEOUT)).await.map(drop).map_err(failed)
+        })
+    }
+
     /// Gives every row its checksum, after a leader that did not maintain them.
     fn compute_checksums(&self, position: Position) -> Result<()> {
         tracing::info!(inodes = position.inodes, "computing the checksums of the metadata rows");
@@ -106,7 +131,7 @@ impl PostgresStore {
         batch: &Batch,
         durability: Durability,
     ) -> Result<()> {
-        let changes = Changes::of(batch, &self.database.hints)?;
+        let changes = Changes::of(&encodable(&self.database, batch), &self.database.hints)?;
         if let Some(expected) = &mut *self.database.expected.lock() {
             for (name, limit) in LIMITS.into_iter().zip(&mut expected.limits) {
                 *limit = batch.numbers.get(name).map_or(*limit, |new| *new.max(limit));
@@ -125,6 +150,27 @@ impl PostgresStore {
             Some(it) => self.apply(it.confirmed.epoch, None, Changes::none(), Durability::Strict),
             None => Ok(()),
         }
+    }
+
+    /// Takes the lock and uses the privileges that a commit needs on each table, and then rewrites
+    /// the position durably, which also waits for synchronous standbys.
+    pub(super) fn commit_nothing(&self) -> Result<()> {
+        let parts = table::ALL.map(|table| {
+            let name = table.name;
+            format!(
+                "insert_{name} AS (INSERT INTO {name} (checksum) SELECT 0 WHERE false),
+                 update_{name} AS (UPDATE {name} SET checksum = checksum WHERE false),
+                 delete_{name} AS (DELETE FROM {name} WHERE false)"
+            )
+        });
+        let touch = Query::new(format!("WITH {} SELECT 1", parts.join(", ")));
+        self.run(|database| async move {
+            let done = database.query(&touch).await;
+            done.map(drop).map_err(|failure| failure.into_error("commit"))
+        })?;
+        let expected = *self.database.expected.lock();
+        let epoch = expected.map_or(0, |expected| expected.confirmed.epoch);
+        self.apply(epoch, None, Changes::none(), Durability::Strict)
     }
 
     /// Commits `changes` as `seq`, or without moving the position.
@@ -164,6 +210,30 @@ impl PostgresStore {
             sent.map(drop)
         })
     }
+}
+
+async fn read_encoding(database: &Database) -> Result<()> {
+    let rows = database.query(&Query::new(requirements::ENCODING)).await;
+    let rows = rows.map_err(|failure| failure.into_error("read the encoding"))?;
+    let limited = rows.iter().find(|row| !row.get::<_, bool>(1));
+    if let Some(encoding) = limited.map(|row| row.get::<_, &str>(0)) {
+        tracing::warn!(encoding, "the database is not UTF8: client names are stored as ASCII");
+    }
+    database.is_ascii_only.store(limited.is_some(), Ordering::Relaxed);
+    Ok(())
+}
+
+/// Replaces the characters for which the database might reject the whole commit. The description of
+/// a session is the only text that comes from clients.
+fn encodable<'a>(database: &Database, batch: &'a Batch) -> Cow<'a, Batch> {
+    if batch.sessions.is_empty() || !database.is_ascii_only.load(Ordering::Relaxed) {
+        return Cow::Borrowed(batch);
+    }
+    let mut batch = batch.clone();
+    for row in batch.sessions.values_mut().flatten() {
+        row.description = row.description.replace(|c: char| !c.is_ascii(), "?");
+    }
+    Cow::Owned(batch)
 }
 
 /// Returns the position after the commit.
