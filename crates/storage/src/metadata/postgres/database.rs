@@ -10,6 +10,7 @@ use super::hints::Hints;
 use super::position::{ExpectedPosition, Position};
 use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -63,6 +64,8 @@ pub(super) struct Database {
     /// Held while a statement changes the position.
     pub writer: tokio::sync::Mutex<()>,
     pub hints: Hints,
+    /// Whether the encoding of the database lacks some characters. Set with the leader epoch.
+    pub is_ascii_only: AtomicBool,
     readers: Semaphore,
     /// `None` until this store has raised the leader epoch.
     pub expected: Mutex<Option<ExpectedPosition>>,
@@ -80,6 +83,7 @@ impl Database {
             writer: tokio::sync::Mutex::default(),
             readers: Semaphore::new(READERS),
             hints: Hints::default(),
+            is_ascii_only: AtomicBool::default(),
             expected: Mutex::default(),
             idle: Mutex::default(),
             idle_for_commits: Mutex::default(),

@@ -60,6 +60,12 @@ CREATE TABLE IF NOT EXISTS record (
 );
 ";
 
+/// Finds the names of an inode. Earlier releases created it when they first needed it.
+pub(super) const NAME_INDEX: &str = "CREATE INDEX IF NOT EXISTS named ON dentry (ino)";
+pub(super) const HAS_NAME_INDEX: &str = "
+SELECT EXISTS (SELECT FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
+               WHERE indrelid = 'dentry'::regclass AND relname = 'named')";
+
 /// For each name: whether the table exists, and whether it has its primary key. A dump creates the
 /// keys after it has loaded all rows.
 const INSPECT: &str = "
@@ -94,7 +100,7 @@ fn additions() -> String {
 /// The statements that create all tables for the file system with this key.
 pub(super) fn creation(cookie_key: &[u8; 16]) -> String {
     format!(
-        "{TABLES} {} UPDATE leader SET checksum_epoch = 0;
+        "{TABLES} {NAME_INDEX}; {} UPDATE leader SET checksum_epoch = 0;
          INSERT INTO config VALUES ('format', '{FORMAT}'), ('cookie_key', decode('{}', 'hex'));",
         additions(),
         hex::encode(cookie_key)

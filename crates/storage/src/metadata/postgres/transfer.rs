@@ -9,7 +9,7 @@ use super::connection::{Connection, Failure, Query, STATEMENT_TIMEOUT};
 use super::hints::Hints;
 use super::position::Position;
 use super::schema::{self, Contents};
-use super::{PostgresStore, table};
+use super::{PostgresStore, requirements, table};
 use crate::disk::Space;
 use crate::metadata::codec::{past, stripe};
 use crate::metadata::number_names::{COUNTED_EPOCH, MOVED, PERSISTENT_LOCKS_USED_KEY};
@@ -183,7 +183,10 @@ impl PostgresStore {
 async fn begin_import(connection: &Connection, key: [u8; 16]) -> Result<Position, Failure> {
     connection.execute(&format!("BEGIN; {}", schema::LOCK)).await?;
     match schema::inspect(connection).await? {
-        Contents::Empty => connection.execute(&schema::creation(&key)).await?,
+        Contents::Empty => {
+            requirements::check(connection, &Contents::Empty).await?;
+            connection.execute(&schema::creation(&key)).await?;
+        }
         Contents::Ready { position, .. } if position.inodes == 0 => {
             let update = Query::new("UPDATE config SET value = $1 WHERE name = 'cookie_key'");
             connection.query_once(&update.with(key.to_vec())).await?;

@@ -3,6 +3,7 @@
 mod faults;
 mod login;
 mod relay;
+mod requirements;
 
 use super::*;
 use crate::metadata::{self, CachedStore, Read, SqliteStore, suite};
