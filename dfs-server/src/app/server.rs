@@ -9,6 +9,9 @@ mod connections;
 mod database;
 mod election;
 mod fitness;
+mod joining;
+mod ports;
+mod preflight;
 mod roles;
 mod signals;
 mod standby;
@@ -20,9 +23,10 @@ use sd_notify::NotifyState;
 
 use advertise::{address, reached};
 use bucket::Connection;
-use connections::{Listeners, WorkerPool, bind};
+use connections::{Listeners, WorkerPool};
 use election::Term;
 use fitness::Fitness;
+use ports::{Ports, RpcPort};
 use signals::Signals;
 use standby::Standby;
 
@@ -30,10 +34,11 @@ use crate::api::grpc::{ClusterState, Services};
 use crate::api::http::{self, Encrypted, Http};
 use crate::app::cli::{Listen, Options, Role};
 use crate::auth::{
-    Acceptor, Authenticator, Security, TlsFiles, check_directory, enrollment, requirement,
+    Acceptor, Authenticator, Security, check_directory, credentials, enrollment, requirement,
 };
 use crate::bucket::{Mirror, binding};
 use crate::clock::SystemClock;
+use crate::cluster::other_stores;
 use crate::gc::Collector;
 use crate::maintenance::{import, moving};
 use crate::metrics::Metrics;
@@ -44,6 +49,7 @@ use crate::storage::metadata::{self, Batch, CachedStore, Durability, MetaStore};
 use crate::storage::objects::{self, ObjectStore, Objects};
 use anyhow::Result;
 use dfs_threads::Threads;
+use futures_util::FutureExt;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -71,11 +77,12 @@ struct StartedServer {
     sharing: Option<ClusterState>,
     collector: Arc<Collector>,
     term: Option<Term>,
+    ports: Ports,
 }
 
 /// Serves until a stop signal arrives.
 pub fn run(options: &Options) -> Result<()> {
-    let options = &roles::joined(options)?;
+    let options = &joining::joined(options)?;
     let (runtime, threads) = database::runtime(options)?;
     let tasks = &Tasks::default();
     let mut signals = runtime.block_on(async { Signals::install(tasks) })?;
@@ -97,6 +104,7 @@ pub fn run(options: &Options) -> Result<()> {
         tracing::info!("stopped");
         return Ok(());
     }
+    let options = &runtime.block_on(preflight::with_recorded_stores(options, &data))?;
     let starting = Box::pin(start(options, &data, objects, reserve, bucket, tasks));
     let started = runtime.block_on(unless_stopped(starting, &mut signals));
     let Some(started) = started else {
@@ -112,6 +120,9 @@ pub fn run(options: &Options) -> Result<()> {
     // Tasks that hold the server end with the runtime; the last batch is flushed here.
     server.finish();
     drop(data);
+    if !election::is_stopping() {
+        election::restart();
+    }
     tracing::info!("stopped");
     copied.map_err(|error| anyhow::anyhow!(error.message))
 }
@@ -140,7 +151,9 @@ async fn start(
     mut bucket: Option<Connection>,
     tasks: &Tasks,
 ) -> Result<StartedServer> {
-    let standby = Standby::start(options, tasks).await?;
+    let ports = Ports::reserve(options)?;
+    preflight::check(options, data)?;
+    let standby = Standby::start(options, &ports, tasks)?;
     let mut fitness = database::wait_until_available(options, &objects, &mut bucket).await?;
     // Only now: a name server that has lost its keys must not replace the CA of its cluster.
     if options.secure && !data.is_secured()? {
@@ -200,7 +213,7 @@ async fn start(
     let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
     let collector = admission.collector(options, &server, cluster, mirror).await?;
     standby.end().await;
-    Ok(StartedServer { server, security, sharing, collector, term: leading.term })
+    Ok(StartedServer { server, security, sharing, collector, term: leading.term, ports })
 }
 
 /// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
@@ -232,6 +245,7 @@ fn open(
     {
         binding::check_objects_are_local(&*store, objects)?;
     }
+    import::check(&*store, data, options.import.as_deref())?;
     let server =
         NameServer::start_in(tasks.clone(), store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
@@ -276,14 +290,11 @@ async fn security(
     server: &Arc<NameServer>,
     data: &DataDir,
 ) -> Result<Option<Arc<Security>>> {
-    let path = data.path().display();
     if !data.is_secured()? {
-        anyhow::ensure!(
-            options.audit.is_none() && options.given == TlsFiles::default(),
-            "--audit, --tls-cert and --client-ca require authentication, which is disabled: \
-             enable it with `dfs-server secure --data {path}`"
-        );
         return Ok(None);
+    }
+    if let Some(warning) = credentials::expiry_warning(&options.given) {
+        tracing::warn!("{warning}");
     }
     let dir = check_directory(data)?;
     let (address, audit) = (address(options), options.audit.clone());
@@ -293,11 +304,11 @@ async fn security(
     Ok(Some(security))
 }
 
-/// The inner result is that of [`shut_down`].
+/// Serves until the process must stop or restart. The inner result is that of [`shut_down`].
 async fn serve(
     options: &Options,
     workers: &WorkerPool,
-    StartedServer { server, security, sharing, collector, term }: StartedServer,
+    StartedServer { server, security, sharing, collector, term, ports }: StartedServer,
     signals: &mut Signals,
     tasks: &Tasks,
 ) -> Result<dfs_core::Result<()>> {
@@ -321,34 +332,45 @@ async fn serve(
     };
     let paths = services.paths().clone();
     let http = Http::new(paths, metrics, options.http_user.clone(), listeners.stopped());
-    let http =
-        http.secured(security.clone()).of_cluster(cluster).with_monitor(services.monitor.clone());
+    let http = http
+        .secured(security.clone())
+        .of_cluster(cluster.clone())
+        .with_monitor(services.monitor.clone());
     let http = http.with_collector(collector.clone()).behind(options.http_public_url.clone());
-    if let Some(address) = options.metrics {
-        let (listener, router) = (bind(address).await?, http.clone().counters());
+    if let Some(port) = ports.metrics {
+        let (listener, router) = (port.listen()?, http.clone().counters());
         listeners.spawn(http::serve(listener, router, None, listeners.stopped()));
     }
-    if let Some(address) = options.http {
-        let listener = bind(address).await?;
+    if let Some(port) = ports.http {
+        let listener = port.listen()?;
         let address = listener.local_addr()?;
         let encrypted = console_tls(options, address, security.as_ref(), &acceptor)?;
         let served = http::serve(listener, http.router(address), encrypted, listeners.stopped());
         listeners.spawn(served);
     }
     // Last, so that everything else is up once a client is served.
-    for listen in &options.listen {
-        if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
-            security.announce_owner_in(tasks, *address);
+    for port in ports.rpc {
+        if let (Some(security), RpcPort::Tcp(port)) = (&security, &port) {
+            security.announce_owner_in(tasks, port.address);
         }
-        workers.listen(&mut listeners, listen, &acceptor, &routes).await?;
+        workers.listen(&mut listeners, port, &acceptor, &routes)?;
     }
     tasks.spawn("compaction", server.clone().run_compaction());
     tasks.spawn("history", server.timeline.clone().run());
     tasks.spawn("garbage collection", collector.clone().run());
     ballast::adjust(&options.data);
     announce(options, security.is_some());
-    listeners.until_stopped(signals).await?;
-    Ok(shut_down(&server, collector.mirror(), term, listeners).await)
+    tokio::select! {
+        stopped = listeners.until_stopped(signals) => stopped.map(|()| election::note_stop())?,
+        () = Box::pin(other_stores::until_first_is_recorded(cluster.as_deref())) => {
+            tracing::info!("a file store has registered: this server restarts in order to use it");
+        }
+    }
+    let copied = shut_down(&server, collector.mirror(), term, listeners).await;
+    if signals.stop().now_or_never().is_some() {
+        election::note_stop();
+    }
+    Ok(copied)
 }
 
 /// Ends the service of a name server, and hands the leadership over. Fails as [`Mirror::finish`].
@@ -358,7 +380,6 @@ async fn shut_down(
     term: Option<Term>,
     listeners: Listeners,
 ) -> dfs_core::Result<()> {
-    election::note_stop();
     let has_successor = match &term {
         Some(term) => term.has_successor().await,
         None => false,
@@ -384,7 +405,6 @@ fn console_tls(
     acceptor: &Acceptor,
 ) -> Result<Option<Encrypted>> {
     let Some(security) = security else {
-        anyhow::ensure!(address.ip().is_loopback(), "remote HTTP requires authentication");
         tracing::info!("files and a page for browsers are at http://{address}/");
         if let Some(url) = &options.http_public_url {
             tracing::warn!(

@@ -197,6 +197,12 @@ pub fn subject_of(certificate: &CertificateDer<'_>) -> Result<(String, u64)> {
     subject.ok_or_else(|| FsError::new(Code::NotPermitted, "the certificate has no common name"))
 }
 
+/// The expiry of a certificate in seconds since 1970.
+pub(super) fn expiry_of(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    parsed.validity().not_after.timestamp().try_into().ok()
+}
+
 fn named(name: &str, until: SystemTime) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
     params.distinguished_name.push(DnType::CommonName, name);

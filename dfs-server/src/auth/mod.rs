@@ -14,6 +14,8 @@ mod authority;
 mod channel;
 pub mod command;
 mod connections;
+pub(crate) mod conversion;
+pub(crate) mod credentials;
 pub mod draining;
 pub(crate) mod enrollment;
 pub(crate) mod failover;

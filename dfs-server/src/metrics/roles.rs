@@ -44,6 +44,13 @@ pub fn store_text(store: &StoreInfo, is_registered: bool) -> String {
     page.text() + &shared.text()
 }
 
+/// The result of a standby's checks, to be appended to [`standby_text`].
+pub(crate) fn standby_ready_text(is_ready: bool) -> String {
+    let mut page = Page::new("dfs");
+    page.gauge("standby_ready", "1 if this standby is able to take over", u64::from(is_ready));
+    page.text()
+}
+
 /// The metrics of a name server that does not serve yet. `leader` is the one that does.
 pub fn standby_text(leader: Option<String>) -> String {
     let mut page = Page::new("dfs");

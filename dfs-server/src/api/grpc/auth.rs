@@ -9,17 +9,26 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::convert::{credentials_to, time_to};
 use dfs_proto::v1::auth_server::Auth;
 use dfs_proto::v1::{self, *};
+use std::time::Duration;
 use tonic::Request;
 
 /// The entries of each list in a request for accounts.
 const ACCOUNTS_MAX: usize = 1024;
+/// Clients repeat a request after this time while ZooKeeper does not answer.
+const RETRY: Duration = Duration::from_secs(1);
 
 impl Services {
     /// With failover: the address of ZooKeeper, and those of the name servers.
     async fn servers(&self) -> Result<Vec<String>> {
         let oracle = self.security.as_ref().and_then(|security| security.oracle());
         let (Some(oracle), Some(sharing)) = (oracle, &self.sharing) else { return Ok(Vec::new()) };
-        let name_servers = Box::pin(sharing.cluster.oracle().stores(Key::NameServers)).await?;
+        let read = || Box::pin(sharing.cluster.oracle().stores(Key::NameServers));
+        // Two timeouts of ZooKeeper fit into that of a client.
+        let name_servers = match read().await {
+            Ok(found) => found,
+            // `Unavailable` would reach the client as a permanent error.
+            Err(_) => read().await.map_err(|e| FsError::new(Code::Retry(RETRY), e.message))?,
+        };
         Ok([format!("{ZOOKEEPER}{oracle}")].into_iter().chain(name_servers).collect())
     }
 

@@ -3,8 +3,8 @@
 //! Each worker has its own runtime, which drives a connection and all its calls for its whole life.
 //! State that calls share is behind locks.
 
+use super::ports::{RpcPort, bind_unix};
 use super::{DRAIN, Signals};
-use crate::app::cli::Listen;
 use crate::auth::{Acceptor, Connection, KEEPALIVE};
 use anyhow::{Context as _, Result};
 use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, SERVER_STREAM_WINDOW};
@@ -17,12 +17,11 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::mpsc::sync_channel;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -133,17 +132,17 @@ impl WorkerPool {
     }
 
     /// Accepts and serves connections until `listeners` are drained.
-    pub async fn listen(
+    pub(super) fn listen(
         &self,
         listeners: &mut Listeners,
-        listen: &Listen,
+        port: RpcPort,
         acceptor: &Acceptor,
         routes: &Routes,
     ) -> Result<()> {
         let (acceptor, stopping) = (acceptor.clone(), until(listeners.stopped()));
-        match listen {
-            Listen::Tcp(address) => {
-                let listener = bind(*address).await?;
+        match port {
+            RpcPort::Tcp(port) => {
+                let listener = port.listen()?;
                 let queues = self.serve(listeners, routes);
                 listeners.tasks.spawn(dfs_threads::boxed(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
@@ -158,17 +157,17 @@ impl WorkerPool {
                     Ok(())
                 }));
             }
-            Listen::Unix(path) => {
-                let listener = bind_unix(path)?;
+            RpcPort::Unix(path) => {
+                let listener = bind_unix(&path)?;
                 if acceptor.authenticates() {
                     // Any user may connect: the kernel identifies the peer, which acts as that
                     // user.
                     let all = Permissions::from_mode(0o666);
-                    std::fs::set_permissions(path, all).with_context(|| {
+                    std::fs::set_permissions(&path, all).with_context(|| {
                         format!("cannot open unix:{} to all users", path.display())
                     })?;
                 }
-                let (queues, path) = (self.serve(listeners, routes), path.clone());
+                let queues = self.serve(listeners, routes);
                 listeners.tasks.spawn(dfs_threads::boxed(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
                     let authenticate = |(stream, _): (UnixStream, _)| {
@@ -269,26 +268,6 @@ async fn accept_all<S, M>(
 async fn until(mut stopped: watch::Receiver<bool>) {
     // The sender lives until then.
     let _ = stopped.wait_for(|stop| *stop).await;
-}
-
-/// Binds a TCP listener.
-pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
-}
-
-/// Binds a Unix socket; one left behind by a dead server is replaced, a live one is not.
-fn bind_unix(path: &Path) -> Result<UnixListener> {
-    if path.exists() {
-        if std::os::unix::net::UnixStream::connect(path).is_ok() {
-            anyhow::bail!(
-                "cannot listen on unix:{}: another server is listening there",
-                path.display()
-            );
-        }
-        std::fs::remove_file(path)
-            .with_context(|| format!("cannot replace the dead socket {}", path.display()))?;
-    }
-    UnixListener::bind(path).with_context(|| format!("cannot listen on unix:{}", path.display()))
 }
 
 #[test]

@@ -31,9 +31,9 @@ pub fn runtime(options: &Options) -> Result<(Runtime, usize)> {
     Ok((builder.enable_all().build()?, 1))
 }
 
-/// Waits until the database accepts this server. A standby thus reports a wrong password or
-/// database now rather than at a failover, and a server that cannot reach the database does not
-/// take the lead.
+/// Waits until the database accepts this server. A standby thus reports a wrong password, a
+/// wrong database or missing privileges now rather than at a failover, and a server that cannot
+/// reach the database does not take the lead.
 pub async fn wait_until_available(
     options: &Options,
     objects: &ObjectStore,
@@ -44,12 +44,13 @@ pub async fn wait_until_available(
     let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
     let data = options.data.clone();
     let open = move || {
-        let store = PostgresStore::open_when_available(&url)?;
+        let store = PostgresStore::open_to_lead(&url)?;
         moving::check_not_moved(&store)?;
         requirement::check(&store, &data)?;
         recorded.verify(&store, abandon).map(|_| store)
     };
-    let store = extend_start(dfs_threads::spawn_blocking(open)).await??;
+    let opened = extend_start(dfs_threads::spawn_blocking(open));
+    let store = Box::pin(election::listed_while(options, opened)).await??;
     if Connection::check(bucket.as_ref(), &store).is_err() {
         // The leader may have created the volume since it was read.
         Box::pin(Connection::refresh(bucket)).await?;
@@ -73,7 +74,7 @@ pub fn open(
     watched: &Fitness,
     tasks: &Tasks,
 ) -> Result<PostgresStore> {
-    let store = PostgresStore::open_when_available(url)?;
+    let store = PostgresStore::open_to_lead(url)?;
     watched.follow(store.control());
     let supervisor = Supervisor(store.control());
     tasks.spawn("database supervision", async move {

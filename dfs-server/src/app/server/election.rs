@@ -129,6 +129,21 @@ async fn until_handover_due(zookeeper: &ZooKeeper, fitness: &Fitness) -> &'stati
 /// Waits until this name server is the leader. Returns immediately without `--oracle`.
 pub async fn lead(
     options: &Options,
+    data: &Arc<DataDir>,
+    standby: &Standby,
+    fitness: &Fitness,
+    tasks: &Tasks,
+) -> Result<Leadership> {
+    let checks = Box::pin(fitness.keep_checking(options, data));
+    tokio::select! {
+        biased;
+        never = checks, if options.cluster.oracle.is_some() => match never {},
+        led = Box::pin(win_election(options, data, standby, fitness, tasks)) => led,
+    }
+}
+
+async fn win_election(
+    options: &Options,
     data: &DataDir,
     standby: &Standby,
     fitness: &Fitness,
@@ -144,20 +159,26 @@ pub async fn lead(
     anyhow::ensure!(!service.is_empty(), "a name server must listen on HOST:PORT");
     let (following, host) = (StandbyMembers::of(data)?, machine::host());
     let stands_by = |leader: &str| {
-        println!("dfs-server stands by on {service}, {leader} leads");
-        tracing::info!(leader, "standing by for the leader");
-        standby.follows(Some(leader));
+        // The node of a killed process lasts until its session expires.
+        if leader == service {
+            println!("dfs-server stands by on {service} until its previous session expires");
+            tracing::info!("waiting for the ZooKeeper session of the previous process to expire");
+        } else {
+            println!("dfs-server stands by on {service}, {leader} leads");
+            tracing::info!(leader, "standing by for the leader");
+        }
+        standby.follows(Some(leader).filter(|leader| *leader != service));
         super::notify(super::NotifyState::Ready);
     };
     loop {
-        fitness.until(true).await;
+        Box::pin(listed_while(options, fitness.until(true))).await;
         let zookeeper = Arc::new(zookeeper(cluster).await);
         Box::pin(record_address(&zookeeper, &service)).await;
         let led = tokio::select! {
             led = zookeeper.lead(&service, &host, stands_by) => led,
             // Ending the session withdraws the candidacy and the announcement.
             () = fitness.until(false) => Err(FsError::new(Code::Unavailable, "unable to lead")),
-            never = Box::pin(announce_standby(&zookeeper, &service)) => match never {},
+            never = Box::pin(announce(&zookeeper, &service, standby, fitness)) => match never {},
             leader = Box::pin(follow(&zookeeper, &service, following.as_ref())) => anyhow::bail!(
                 "the leader {leader} has another CA than {}, so no client would trust this name \
                  server: invite it with `dfs-server invite NAME --name-server` and an empty \
@@ -170,6 +191,7 @@ pub async fn lead(
             }
         };
         standby.follows(None);
+        standby.set_ready(false);
         let asked = clock.now();
         let confirmed = async {
             led?;
@@ -206,15 +228,43 @@ async fn record_address(zookeeper: &Arc<ZooKeeper>, own: &str) {
     }
 }
 
+/// Awaits `wait`. If that takes long, this server is listed meanwhile, so that health names it as a
+/// standby that is not ready.
+pub(super) async fn listed_while<T>(options: &Options, wait: impl Future<Output = T>) -> T {
+    let list = async {
+        if let Some(cluster) = &options.cluster.oracle {
+            sleep(REFRESH).await;
+            record_address(&Arc::new(zookeeper(cluster).await), &address(options)).await;
+        }
+        pending::<Infallible>().await
+    };
+    tokio::select! {
+        done = wait => done,
+        never = Box::pin(list) => match never {},
+    }
+}
+
 /// Announces that this standby can take over, also after another one that did so has gone.
-async fn announce_standby(zookeeper: &Arc<ZooKeeper>, own: &str) -> Infallible {
+async fn announce(
+    zookeeper: &Arc<ZooKeeper>,
+    own: &str,
+    standby: &Standby,
+    fitness: &Fitness,
+) -> Infallible {
     loop {
+        let mut is_ready = false;
         if zookeeper.leader().await.is_ok_and(|leader| leader.is_some_and(|it| it != own)) {
-            if let Err(error) = zookeeper.announce_standby().await {
-                tracing::debug!(%error, "cannot announce this standby");
+            let announced = match fitness.has_passed() {
+                true => zookeeper.announce_standby().await.map(|()| true),
+                false => zookeeper.withdraw_standby().await.map(|()| false),
+            };
+            match announced {
+                Ok(announced) => is_ready = announced,
+                Err(error) => tracing::debug!(%error, "cannot announce this standby"),
             }
             record_address(zookeeper, own).await;
         }
+        standby.set_ready(is_ready);
         sleep(PAUSE).await;
     }
 }
@@ -274,9 +324,14 @@ pub fn note_stop() {
     IS_STOPPING.store(true, Ordering::Release);
 }
 
+/// Whether a stop signal has arrived.
+pub(super) fn is_stopping() -> bool {
+    IS_STOPPING.load(Ordering::Acquire)
+}
+
 /// Replaces this process with a new one that has the same arguments.
 pub fn restart() -> ! {
-    if IS_STOPPING.load(Ordering::Acquire) {
+    if is_stopping() {
         std::process::exit(0);
     }
     let program = std::env::current_exe().unwrap_or_else(|_| "dfs-server".into());

@@ -1,17 +1,28 @@
-//! Whether a name server is able to lead: it needs the database and its own disk.
+//! Whether a name server is able to lead: it needs the database and its own disk. A standby also
+//! repeats the checks of its start, because a takeover reads its files and logs in again.
 
+use super::preflight;
+use crate::app::cli::Options;
+use crate::auth::credentials;
+use crate::storage::datadir::DataDir;
 use crate::storage::metadata::{PostgresControl, PostgresStore};
 use crate::storage::objects::ObjectStore;
 use crate::tasks::Tasks;
-use dfs_threads::Threads;
+use dfs_threads::{Threads, spawn_blocking};
 use parking_lot::Mutex;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The interval between checks of the disk. It is well below the delay of a handover, so that a
 /// standby on the same disk withdraws first.
 const DISK_CHECK: Duration = Duration::from_secs(2);
+/// The interval between the checks of a standby, and the interval while one fails.
+const STANDBY_CHECK: Duration = Duration::from_secs(5);
+const STANDBY_RECHECK: Duration = Duration::from_secs(1);
+/// A check that takes longer counts as failed until it ends.
+const STANDBY_CHECK_MAX: Duration = Duration::from_secs(15);
 /// The interval at which [`Fitness::until`] looks at the state.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -20,6 +31,31 @@ const POLL: Duration = Duration::from_millis(250);
 pub struct Fitness {
     database: Arc<Mutex<Option<DatabaseProbe>>>,
     disk: Option<ObjectStore>,
+    standby: Arc<Mutex<StandbyCheck>>,
+}
+
+/// The result of a standby's last check.
+#[derive(Clone, Default, PartialEq, Eq)]
+enum StandbyCheck {
+    #[default]
+    Passed,
+    /// It would serve only some clients. It is not called ready, but is better than no leader.
+    Impaired(String),
+    Failed(String),
+}
+
+impl StandbyCheck {
+    fn of_certificate(options: &Options) -> StandbyCheck {
+        credentials::expiry_warning(&options.given).map_or(Self::Passed, Self::Impaired)
+    }
+
+    /// Blocks.
+    fn run(options: &Options, data: &DataDir, store: &PostgresStore) -> StandbyCheck {
+        match preflight::check(options, data).and_then(|()| Ok(store.check_can_lead()?)) {
+            Ok(()) => StandbyCheck::of_certificate(options),
+            Err(error) => StandbyCheck::Failed(format!("{error:#}")),
+        }
+    }
 }
 
 enum DatabaseProbe {
@@ -55,10 +91,50 @@ impl Fitness {
         self.disk = Some(objects.clone());
     }
 
+    /// Repeats the checks that the start has just passed, until the result is dropped.
+    pub(super) async fn keep_checking(&self, options: &Options, data: &Arc<DataDir>) -> Infallible {
+        self.record(StandbyCheck::of_certificate(options));
+        let options = Arc::new(options.clone());
+        while let Some(store) = self.standby_store() {
+            sleep(if self.has_passed() { STANDBY_CHECK } else { STANDBY_RECHECK }).await;
+            let (options, data) = (options.clone(), data.clone());
+            let mut check = spawn_blocking(move || StandbyCheck::run(&options, &data, &store));
+            let result = loop {
+                match timeout(STANDBY_CHECK_MAX, &mut check).await {
+                    Ok(result) => break result,
+                    Err(_) => self.record(StandbyCheck::Failed("its check hangs".into())),
+                }
+            };
+            self.record(result.unwrap_or_else(|error| StandbyCheck::Failed(error.to_string())));
+        }
+        std::future::pending().await
+    }
+
+    fn record(&self, result: StandbyCheck) {
+        if std::mem::replace(&mut *self.standby.lock(), result.clone()) == result {
+            return;
+        }
+        match result {
+            StandbyCheck::Passed => tracing::info!("this standby passes its checks again"),
+            StandbyCheck::Impaired(cause) => tracing::warn!(cause, "this standby is not ready"),
+            StandbyCheck::Failed(cause) => tracing::error!(cause, "this standby cannot take over"),
+        }
+    }
+
+    /// Whether the last check of this standby has found nothing.
+    pub(super) fn has_passed(&self) -> bool {
+        *self.standby.lock() == StandbyCheck::Passed
+    }
+
     /// Why this process cannot lead now, if so.
     pub fn obstacle(&self) -> Option<&'static str> {
         let is_reachable = match &*self.database.lock() {
             None => true,
+            Some(DatabaseProbe::Standby(_))
+                if matches!(*self.standby.lock(), StandbyCheck::Failed(_)) =>
+            {
+                return Some("it fails the checks of a start");
+            }
             Some(DatabaseProbe::Standby(store)) => store.control().is_reachable(),
             Some(DatabaseProbe::Leader(control)) => control.is_reachable(),
         };

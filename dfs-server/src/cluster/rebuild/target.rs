@@ -1,6 +1,7 @@
 //! The directory that `rebuild` fills. It becomes a data directory only when it is complete, and
 //! the next run removes what a failed or killed run has left.
 
+use crate::cluster::other_stores;
 use crate::storage::datadir::{self, DataDir, FORMAT_FILE, META, OBJECTS};
 use crate::storage::disk::{failed, sync_directory};
 use dfs_core::data_dir::LOCK;
@@ -52,6 +53,7 @@ impl Target {
             copied.map_err(|e| failed(format!("copy {}", from.display()), &e))?;
         }
         self.0.complete()?;
+        other_stores::record_unknown(path)?;
         if security.is_some() {
             self.0.set_secured()?;
         }

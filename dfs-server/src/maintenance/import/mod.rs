@@ -11,10 +11,11 @@ use crate::nameserver::NameServer;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::paths::{Filter, Paths, Place, StoreOptions, User};
 use crate::storage::datadir::DataDir;
+use crate::storage::metadata::MetaStore;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind, SetTime};
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use record::ImportRecord;
 use source::{Content, Item, attributes, failed};
@@ -34,15 +35,10 @@ const REPORT: u64 = 10_000;
 /// Imports `wanted` unless it was imported before. Fails as [`record::imports`], or with the path
 /// of a file that cannot be read or stored.
 pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>) -> Result<()> {
-    let record = data.import()?.map(|bytes| ImportRecord::decode(&bytes)).transpose()?;
-    let absolute = |path| std::path::absolute(path).map_err(|error| failed(path, &error));
-    let wanted = wanted.map(absolute).transpose()?;
     let user = User { who: Credentials::root(), client: "import".into() };
     let import = Import { paths: Paths::own(server.clone()), user };
     let is_empty = wanted.is_none() || import.existing_entries(&Vec::new()).await?.is_empty();
-    let imports = record::imports(record.as_ref(), wanted.as_deref(), is_empty)?;
-    let Some(source) = wanted.filter(|_| imports) else { return Ok(()) };
-    check_apart(&source, data.path())?;
+    let Some(source) = source_to_import(data, wanted, is_empty)? else { return Ok(()) };
     let mut record = ImportRecord { done: false, source };
     data.note_import(&record.encode())?;
     tracing::info!("importing the files of {}", record.source.display());
@@ -54,6 +50,28 @@ pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>
     data.note_import(&record.encode())?;
     tracing::info!(files, "imported the files of {}", record.source.display());
     Ok(())
+}
+
+/// Fails if [`run`] would refuse to begin. Changes nothing.
+pub(crate) fn check(store: &dyn MetaStore, data: &DataDir, wanted: Option<&Path>) -> Result<()> {
+    let is_empty = wanted.is_none()
+        || store.inodes()? == 0
+        || store.dentries(Ino::ROOT, 0, i64::MAX as u64, 1)?.is_empty();
+    source_to_import(data, wanted, is_empty).map(drop)
+}
+
+/// The absolute path of `wanted`, if this start must import it.
+fn source_to_import(
+    data: &DataDir,
+    wanted: Option<&Path>,
+    is_empty: bool,
+) -> Result<Option<PathBuf>> {
+    let record = data.import()?.map(|bytes| ImportRecord::decode(&bytes)).transpose()?;
+    let absolute = |path| std::path::absolute(path).map_err(|error| failed(path, &error));
+    let wanted = wanted.map(absolute).transpose()?;
+    let imports = record::imports(record.as_ref(), wanted.as_deref(), is_empty)?;
+    let Some(source) = wanted.filter(|_| imports) else { return Ok(None) };
+    check_apart(&source, data.path()).map(|()| Some(source))
 }
 
 /// Fails if one directory contains the other: the import would never end.

@@ -3,7 +3,8 @@
 //! The destination gets all of it or nothing, so a failed move can be repeated. The source keeps
 //! its rows and is marked as moved: a server on that stale copy would fork the file system.
 
-use crate::auth::requirement;
+use crate::auth::{conversion, requirement};
+use crate::cluster::other_stores;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::number_names::{DATABASE_HOME, HOME, MOVED};
@@ -62,6 +63,10 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
     };
     let start = match datadir::uses_bucket(data.path()) {
         true => "the server as before, with --metadata and the --adopt number that it names",
+        false if data.is_secured()? => {
+            "`dfs-server --role name --metadata` in a new directory with a copy of 'security', and \
+             `--role store` with this data directory"
+        }
         false => "`dfs-server --role name --metadata`, and `--role store` with this data directory",
     };
     Ok(format!(
@@ -84,13 +89,16 @@ pub fn from_database(url: &str, data: &Path) -> Result<String> {
     mark(&source, epoch, source.last_commit()?, MOVED, true)?;
     fs::rename(&partial, data.meta_db()).map_err(|e| disk::failed("rename the copy", &e))?;
     data.complete()?;
+    other_stores::record_unknown(data.path())?;
     Ok(format!("{inodes} files and directories are in {}\n", data.path().display()))
 }
 
 /// Lets servers use the source of a move again: a data directory, or a connection string.
 pub fn reactivate(source: &str) -> Result<String> {
     if Path::new(source).is_dir() || !source.contains(['=', ':']) {
-        mark_directory(&open_existing(Path::new(source))?, MOVED, false)?;
+        let data = open_existing(Path::new(source))?;
+        conversion::undo(&data)?;
+        mark_directory(&data, MOVED, false)?;
     } else {
         let store = open_unused(source)?;
         if !is_moved(&store)? {
