@@ -31,13 +31,14 @@ const FOR_ADMINS: [&str; 6] = [
     "/dfs.v1.NameServer/",
 ];
 /// Calls that only file stores and name servers may make.
-const FOR_SERVERS: [&str; 13] = [
+const FOR_SERVERS: [&str; 14] = [
     "/dfs.v1.FileStore/Quarantine",
     "/dfs.v1.FileStore/Verify",
     "/dfs.v1.FileStore/Hash",
     "/dfs.v1.Auth/Records",
     "/dfs.v1.Auth/MergeRecords",
     "/dfs.v1.NameServer/RegisterFilesAndTombstones",
+    "/dfs.v1.NameServer/RegisterPart",
     "/dfs.v1.NameServer/HeartBeat",
     "/dfs.v1.NameServer/AddFileOrTombstone",
     "/dfs.v1.FileStore/Delete",

@@ -49,7 +49,7 @@ impl Claims {
             }
             claims.remove(&other);
             client.replicas.registry().leave(&other);
-            client.replicas.table.forget(&other)?;
+            client.replicas.table.forget(&other);
         }
         claims.insert(store.address.clone(), Claim { store_id, instance: store.instance });
         Ok(())

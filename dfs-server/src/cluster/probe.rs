@@ -31,7 +31,7 @@ pub struct Membership {
     pub registered: BTreeSet<String>,
     /// Known stores that are not registered.
     pub absent: BTreeSet<String>,
-    /// Those of them that are sending their lists of replicas.
+    /// Known stores, registered or not, that are sending their lists of replicas.
     pub registering: BTreeSet<String>,
     /// What stores with faulty disks have reported.
     pub faults: BTreeMap<String, String>,
@@ -44,6 +44,8 @@ pub struct Membership {
 /// Checks replicas in batches. A store that fails once is not asked again.
 pub struct Prober {
     cluster: Arc<Cluster>,
+    /// Whether all lists were complete at the start. A store's quarantine is reviewed after its list.
+    was_listed: bool,
     /// The stores that failed, with their errors.
     pub failed: BTreeMap<String, FsError>,
 }
@@ -58,7 +60,7 @@ impl Cluster {
         let (staying, absent) = (&known - &registry.draining, &known - &registered);
         let expected = self.plan.stores.max(registered.len() + absent.len());
         let replicas = self.plan.replicas.min(self.plan.stores.max(staying.len()));
-        let registering = registry.registering(self.now()).cloned().collect();
+        let registering = registry.registering().cloned().collect();
         Membership {
             registered,
             absent,
@@ -83,9 +85,9 @@ impl Cluster {
         pairs.filter(|(from, to)| works(from) && works(to)).collect()
     }
 
-    /// Waits until the stores have registered with a new leader, or their time to do so is over.
+    /// Waits until the stores have listed their replicas, or their time to register is over.
     pub async fn await_registration(&self) {
-        self.await_ready().await;
+        self.await_listed().await;
     }
 
     /// Reads an object of `len` bytes from one store, which verifies it.
@@ -102,7 +104,13 @@ impl Cluster {
 impl Prober {
     /// A prober that has not contacted any store yet.
     pub fn new(cluster: Arc<Cluster>) -> Prober {
-        Prober { cluster, failed: BTreeMap::new() }
+        let was_listed = cluster.registry().listing().next().is_none();
+        Prober { cluster, was_listed, failed: BTreeMap::new() }
+    }
+
+    /// Whether no store was listing its replicas when the checks began, and none is now.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.was_listed && self.cluster.registry().listing().next().is_none()
     }
 
     /// The cluster that it checks.

@@ -94,6 +94,7 @@ impl Rebalancer<'_> {
         let registry = cluster.registry();
         let obstacles = [
             (is_starting, "the name server is starting"),
+            (registry.listing().next().is_some(), "a store is listing its replicas"),
             (is_suspended, "deletion is suspended"),
             (!registry.maintenance.0.is_empty(), "a store is in maintenance"),
             (registry.infos().iter().any(|store| !store.fault.is_empty()), "a store is impaired"),

@@ -1,9 +1,13 @@
 //! Admits a file store: checks its identity, learns its replicas, and restores those in its
 //! quarantine that files need (`docs/admin/safety.md`).
+//!
+//! A store of this file system serves reads and writes before its list is complete. Whatever
+//! concludes something from the absence of a replica waits for `Replicas::is_listed`.
 
 use super::naming::canonical;
 use super::records::place_of;
-use super::{Cluster, RETRY_DELAY};
+use super::registry::StoreRegistry;
+use super::{Cluster, RETRY_DELAY, Replicas};
 use crate::gc::quarantine;
 use crate::identity::{Abandon, rolled_back};
 use crate::storage::objects::ObjectStore;
@@ -14,6 +18,7 @@ use dfs_core::identity::{Identity, Verdict};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::identity_to;
 use dfs_proto::v1;
+use parking_lot::MutexGuard;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -31,21 +36,37 @@ pub struct Registration {
     highest: u64,
     /// Whether it has reported a path.
     has_paths: bool,
-    progress: Progress,
+    /// Whether it counts as registered already.
+    is_admitted: bool,
+    listing: Listing,
 }
 
-/// Tells the registry that a store is registering, until it is dropped.
-struct Progress(Arc<Cluster>, String);
+/// A running listing. If it is dropped before it is complete, the store leaves.
+struct Listing {
+    replicas: Arc<Replicas>,
+    store: String,
+    number: u64,
+}
 
-impl Progress {
-    fn note(&self) {
-        self.0.registry().set_registering(&self.1, Some(self.0.now()));
+impl Listing {
+    /// Locks the registry. Fails with `Stale` if the store has since left or begun another listing.
+    fn registry(&self) -> Result<MutexGuard<'_, StoreRegistry>> {
+        let (registry, store) = (self.replicas.registry(), &self.store);
+        let is_running = registry.listings.is_running(store, self.number);
+        require!(is_running, Stale, "the listing of file store {store} was abandoned");
+        Ok(registry)
     }
 }
 
-impl Drop for Progress {
+impl Drop for Listing {
     fn drop(&mut self) {
-        self.0.registry().set_registering(&self.1, None);
+        let Ok(mut registry) = self.registry() else { return };
+        if registry.is_registered(&self.store) {
+            tracing::warn!(store = self.store, "a file store did not finish listing its replicas");
+            self.replicas.changed.notify_one();
+        }
+        registry.leave(&self.store);
+        self.replicas.table.forget(&self.store);
     }
 }
 
@@ -70,10 +91,13 @@ impl Cluster {
             fail!(Invalid, "another running file store announces {store}; check --advertise");
         }
         Box::pin(self.claims.claim(&self.client, &info, store_id)).await?;
-        let progress = Progress(self.clone(), store.clone());
-        progress.note();
-        self.registry().restart(&info);
-        self.table.forget(store)?;
+        let number = {
+            let mut registry = self.registry();
+            registry.restart(&info);
+            self.table.forget(store);
+            registry.listings.begin(store, self.server.leader_epoch.into())
+        };
+        let listing = Listing { replicas: self.replicas.clone(), store: store.clone(), number };
         let (cluster, is_member) = (self.clone(), recorded.is_some() || is_embedded);
         let (withheld, highest_born, highest, has_paths) = Default::default();
         Ok(Registration {
@@ -84,7 +108,8 @@ impl Cluster {
             highest_born,
             highest,
             has_paths,
-            progress,
+            is_admitted: false,
+            listing,
         })
     }
 
@@ -103,6 +128,16 @@ impl Cluster {
         }
     }
 
+    /// What every reply to a registration contains.
+    pub(super) fn registration_reply(&self) -> v1::RegisterRep {
+        v1::RegisterRep {
+            minver: self.minver(),
+            cluster: self.info(),
+            identity: Some(identity_to(self.server.history.identity())),
+            ..v1::RegisterRep::default()
+        }
+    }
+
     /// Waits for the first recount after an upgrade or a rebuild.
     async fn await_counts(&self) {
         while !self.server.references.is_counted() {
@@ -114,7 +149,7 @@ impl Cluster {
 impl Registration {
     /// Adds some of the store's replicas.
     pub async fn add(&mut self, copies: Vec<v1::Copy>) -> Result<()> {
-        self.progress.note();
+        self.listing.registry()?.note_progress(&self.info.address, self.cluster.now());
         // One bad entry must not take the other replicas of the store out of service.
         let store = &self.info.address;
         let skip = |error| tracing::warn!(store, %error, "ignoring a reported replica");
@@ -137,6 +172,45 @@ impl Registration {
                 || holds.iter().all(|holds| holds.usage == Usage::Held);
         }
         if self.is_member { self.enter_replicas().await } else { Ok(()) }
+    }
+
+    /// The store's address.
+    pub(super) fn store(&self) -> &str {
+        &self.info.address
+    }
+
+    /// The reply to the latest part.
+    pub(super) fn reply(&self) -> v1::RegisterRep {
+        let (listing, admitted) = (self.listing.number, self.is_admitted);
+        v1::RegisterRep { listing, admitted, ..self.cluster.registration_reply() }
+    }
+
+    /// Admits the store before its list is complete, if it is known to belong here. After a
+    /// rollback the list must come first: new objects must not get the names of those in it.
+    pub(super) async fn admit_early(&mut self, highest: u64) -> Result<()> {
+        if !self.is_member || self.cluster.server.history.is_deletion_suspended() {
+            return Ok(());
+        }
+        self.introduce(highest).await?;
+        let (info, now) = (self.cluster.with_count(self.info.clone()), self.cluster.now());
+        self.listing.registry()?.enter(info, now);
+        self.is_admitted = true;
+        let (store, copies) = (&self.info.address, self.info.copies);
+        tracing::info!(store, copies, "a file store is in service and is listing its replicas");
+        self.cluster.lists.record_membership().await;
+        Ok(())
+    }
+
+    /// Makes new versions and the fencing token higher than the versions that the store knows, and
+    /// directs requests for its address to this process.
+    async fn introduce(&self, highest: u64) -> Result<()> {
+        let cluster = &self.cluster;
+        let is_behind = cluster.clock.lock().await.saw(highest.clamp(self.highest, VERSION_MAX));
+        if is_behind || cluster.client.leader.load(Ordering::Acquire) == 0 {
+            cluster.client.leader.store(cluster.next_version().await?, Ordering::Release);
+        }
+        self.listing.registry()?.introduce(&self.info);
+        Ok(())
     }
 
     async fn enter_replicas(&mut self) -> Result<()> {
@@ -165,13 +239,9 @@ impl Registration {
         {
             cluster.server.uploads.skip_versions(floor).await?;
         }
-        let is_behind = cluster.clock.lock().await.saw(highest.clamp(self.highest, VERSION_MAX));
-        if is_behind || cluster.client.leader.load(Ordering::Acquire) == 0 {
-            cluster.client.leader.store(cluster.next_version().await?, Ordering::Release);
-        }
-        cluster.registry().introduce(&self.info);
+        self.introduce(highest).await?;
         if self.info.quarantined > 0 && cluster.is_shared() {
-            // Before the store counts as present: readers must not find its objects missing.
+            // Before the list counts as complete: readers must not find its objects missing.
             cluster.await_counts().await;
             if let Err(error) =
                 quarantine::review(&cluster.server, &cluster, &store, None, false).await
@@ -180,19 +250,19 @@ impl Registration {
             }
         }
         tracing::info!(store, copies = self.info.copies, "a file store registered");
-        let now = cluster.now();
-        let info = cluster.with_count(self.info);
-        cluster.registry().enter(info, now);
+        let (info, now) = (cluster.with_count(self.info.clone()), cluster.now());
+        {
+            let mut registry = self.listing.registry()?;
+            if !std::mem::replace(&mut self.is_admitted, true) {
+                registry.enter(info, now);
+            }
+            registry.listings.complete(&store);
+        }
         if self.has_paths {
             cluster.namer.queue.request_scan();
         }
         cluster.lists.record_membership().await;
         cluster.changed.notify_one();
-        Ok(v1::RegisterRep {
-            minver: cluster.minver(),
-            cluster: cluster.info(),
-            identity: Some(identity_to(cluster.server.history.identity())),
-            ..v1::RegisterRep::default()
-        })
+        Ok(self.reply())
     }
 }

@@ -1,5 +1,6 @@
 //! The membership of file stores, maintained by heartbeats.
 
+use super::listings::Listings;
 use crate::timers::timers;
 use dfs_core::BootTime;
 use dfs_core::limits::STRIPE_UNIT;
@@ -89,8 +90,8 @@ pub struct StoreRegistry {
     instances: BTreeMap<String, u64>,
     /// When a store last joined or left.
     changed: BootTime,
-    /// When each store that is sending its list of replicas last sent a part.
-    registering: BTreeMap<String, BootTime>,
+    /// The progress of the stores' lists of replicas. A store may be a member before its list ends.
+    pub(super) listings: Listings,
     /// What unregistered stores report about their disks.
     faults: BTreeMap<String, String>,
     /// The replication factor.
@@ -177,27 +178,28 @@ impl StoreRegistry {
         self.instances.get(address).copied().filter(|instance| *instance != 0)
     }
 
-    /// A store has sent a part of its list of replicas, or with `None` has stopped sending it.
-    pub(super) fn set_registering(&mut self, address: &str, now: Option<BootTime>) {
-        match now {
-            Some(now) => self.registering.insert(address.to_owned(), now),
-            None => self.registering.remove(address),
-        };
+    /// A store has sent a part of its list. Earlier releases send no heartbeats meanwhile.
+    pub(super) fn note_progress(&mut self, address: &str, now: BootTime) {
+        self.members.get_mut(address).into_iter().for_each(|member| member.seen = now);
     }
 
-    /// The known stores whose registration is making progress. Their replicas are not missing.
-    pub(super) fn registering(&self, now: BootTime) -> impl Iterator<Item = &String> {
-        let is_recent = move |at: &BootTime| now.since(*at) < timers().store_timeout();
-        let recent = self.registering.iter().filter(move |(_, at)| is_recent(at));
-        recent.map(|(store, _)| store).filter(|store| self.absent.contains(*store))
+    /// The known stores whose lists are arriving, admitted or not. Their replicas are not missing.
+    pub(super) fn registering(&self) -> impl Iterator<Item = &String> {
+        let is_known = |store: &&String| self.absent.contains(*store) || self.is_registered(store);
+        self.listings.stores().filter(is_known)
+    }
+
+    /// The members whose lists are arriving. They may hold any replica.
+    pub(super) fn listing(&self) -> impl Iterator<Item = &String> {
+        self.listings.stores().filter(|store| self.is_registered(store))
     }
 
     /// Whether a member under the previous leader is still registering with this one.
-    pub(super) fn awaits_registration(&self, now: BootTime) -> bool {
-        self.registering(now).any(|store| self.awaited.contains(store))
+    pub(super) fn awaits_registration(&self) -> bool {
+        self.registering().any(|store| self.awaited.contains(store))
     }
 
-    /// Adds a store that has reported all its replicas.
+    /// Adds a store.
     pub fn enter(&mut self, info: StoreInfo, now: BootTime) {
         self.changed = now;
         self.give_up(&info.address);
@@ -252,7 +254,7 @@ impl StoreRegistry {
         match self.members.get(address).map(Member::condition) {
             Some(StoreCondition::Healthy | StoreCondition::ReadOnly) => false,
             Some(StoreCondition::Failed | StoreCondition::Unresponsive) => true,
-            None => !self.registering.contains_key(address),
+            None => !self.listings.contains(address),
         }
     }
 
@@ -298,6 +300,7 @@ impl StoreRegistry {
 
     /// A store is no longer registered. It counts as absent unless it was drained completely.
     pub fn leave(&mut self, address: &str) {
+        self.listings.remove(address);
         if let Some(member) = self.members.remove(address)
             && (member.info.copies > 0 || !self.draining.contains(address))
         {
@@ -332,7 +335,7 @@ impl StoreRegistry {
             };
             let condition = member.condition();
             let mut info = StoreInfo { weight, draining, ..member.info.clone() };
-            if draining && !member.has_stopped_writes() {
+            if draining && (!member.has_stopped_writes() || self.listings.contains(&info.address)) {
                 // Clients of every release show a drained store without replicas as `empty`.
                 info.copies = info.copies.max(1);
             }

@@ -74,6 +74,7 @@ impl Renewer<'_> {
     pub(super) async fn renew(&mut self) -> Result<()> {
         let Some(version) = self.due_version().await? else { return Ok(()) };
         let members = self.members();
+        self.replicas.is_listed()?;
         let count = members.addresses.len();
         let is_absent =
             count < self.replicas.plan.stores || self.replicas.registry().defers_repair();

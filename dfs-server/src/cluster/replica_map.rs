@@ -109,15 +109,17 @@ impl Replicas {
         self.connection.get().map(|connection| &connection.peers).ok_or_else(early)
     }
 
-    /// How many stores may hold replicas and are not registered. This includes planned stores that
-    /// no list names: the lists are lost when ZooKeeper loses its data.
+    /// How many stores may hold replicas that the table lacks: those that are not registered or are
+    /// still listing. This includes planned stores that no list names: the lists are lost when
+    /// ZooKeeper loses its data.
     pub fn absent_count(&self) -> usize {
         if !self.is_shared() {
             return 0;
         }
         let registry = self.registry();
         let accounted = registry.addresses().union(&registry.draining).count();
-        registry.absent().len().max(self.plan.stores.saturating_sub(accounted))
+        let unregistered = registry.absent().len().max(self.plan.stores.saturating_sub(accounted));
+        unregistered + registry.listing().count()
     }
 
     /// The coordination service.
@@ -169,16 +171,25 @@ impl Replicas {
         let (count, expected) = (registry.count(), registry.expected(self.plan.stores));
         let waited = self.connection.get().map(|connection| self.now().since(connection.since));
         let is_over = waited.is_some_and(|waited| waited >= timers().store_wait());
-        if count >= expected || is_over && !registry.awaits_registration(self.now()) {
+        if count >= expected || is_over && !registry.awaits_registration() {
             return Ok(());
         }
         let text = format!("only {count} of {expected} file stores have registered");
         Err(FsError::new(Code::Grace(RETRY_DELAY), text))
     }
 
-    /// Waits until [`Replicas::is_ready`] succeeds.
-    pub(super) async fn await_ready(&self) {
-        while self.is_ready().is_err() {
+    /// Like [`Replicas::is_ready`], and also fails while the list of a registered store is
+    /// incomplete. Only afterwards does the table show that a replica does not exist.
+    pub(super) fn is_listed(&self) -> Result<()> {
+        self.is_ready()?;
+        let Some(store) = self.registry().listing().next().cloned() else { return Ok(()) };
+        let text = format!("file store {store} is still listing its replicas");
+        Err(FsError::new(Code::Grace(RETRY_DELAY), text))
+    }
+
+    /// Waits until [`Replicas::is_listed`] succeeds.
+    pub(super) async fn await_listed(&self) {
+        while self.is_listed().is_err() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -259,13 +270,17 @@ impl Replicas {
         key_of(name, self.plan.stripes.width)
     }
 
-    /// The stores that hold an object. Fails with `Grace` if none is known and some stores have yet
-    /// to register.
+    /// The stores that hold an object, followed by those that are still listing and so may hold it.
+    /// Fails with `Grace` if no holder is known and some stores have yet to register.
     pub fn find(&self, name: ObjectName) -> Result<Vec<String>> {
-        let holders = self.holders(&ObjectStore::text(name))?;
+        // First: a listing may end during the lookup.
+        let mut listing = Vec::from_iter(self.registry().listing().cloned());
+        let mut holders = self.holders(&ObjectStore::text(name))?;
         if holders.is_empty() {
             self.is_ready()?;
         }
+        listing.retain(|store| !holders.contains(store));
+        holders.extend(listing);
         Ok(holders)
     }
 

@@ -35,7 +35,7 @@ fn texts(names: &[ObjectName]) -> Vec<String> {
 
 impl Storage for Arc<Cluster> {
     fn is_ready(&self) -> Result<()> {
-        self.replicas.is_ready()
+        self.replicas.is_listed()
     }
 
     fn is_space_short(&self) -> bool {

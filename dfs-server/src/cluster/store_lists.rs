@@ -92,6 +92,13 @@ impl StoreLists {
             if is_new && missing > 0 && !self.replicas.registry().absent().contains(store) {
                 fail!(Busy, "{missing} replicas are missing; wait until `dfs health` passes");
             }
+            let listing = self.replicas.registry().listing().find(|it| *it != store).cloned();
+            if let Some(other) = listing.filter(|_| is_new) {
+                fail!(
+                    Busy,
+                    "{other} is still listing its replicas; wait until `dfs health` passes"
+                );
+            }
             let seconds = duration.as_millis().div_ceil(1000) as i64;
             windows.0.insert(store.to_owned(), self.time.wall().seconds + seconds);
         }

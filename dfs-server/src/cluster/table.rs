@@ -1,19 +1,21 @@
 //! The replica table: the replicas that each file store has reported. Every new leader rebuilds it
 //! in a temporary database.
 //!
-//! Reads apply each store's watermark to the stored versions. Lock order: `rows`, then `tracking`.
+//! Reads apply each store's watermark to the stored versions. Rows name their store by a number, so
+//! forgetting a store takes constant time; its rows are purged later. Lock order: `rows`, then
+//! `tracking`.
 
 use crate::storage::row_counts::{CountedConnection, REPLICAS_READ};
 use dfs_core::{Code, FsError, Ino, Result, stores};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
 use parking_lot::Mutex;
-use rusqlite::{Connection, OptionalExtension, Row, params};
+use rusqlite::{Connection, Row, params};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SCHEMA: &str = "
 CREATE TABLE copy (
-  name TEXT NOT NULL, store TEXT NOT NULL, version INTEGER NOT NULL, tombstone INTEGER NOT NULL, len INTEGER NOT NULL,
+  name TEXT NOT NULL, store INTEGER NOT NULL, version INTEGER NOT NULL, tombstone INTEGER NOT NULL, len INTEGER NOT NULL,
   born INTEGER NOT NULL, PRIMARY KEY (name, store)
 ) WITHOUT ROWID;
 CREATE INDEX copy_store ON copy (store);
@@ -31,14 +33,33 @@ pub struct Table {
     tracking: Mutex<Tracking>,
 }
 
-/// What renewals need to know about the rows.
+/// The stores that the rows belong to, and what renewals need to know about the rows.
 #[derive(Default)]
 struct Tracking {
+    /// The address for each store number that is in use.
+    stores: BTreeMap<i64, String>,
+    last_number: i64,
+    /// The numbers of forgotten stores that still have rows.
+    forgotten: Vec<i64>,
     watermarks: BTreeMap<String, u64>,
     /// The names whose replicas have changed; `None` if that is not known.
     changed: Option<BTreeSet<String>>,
     /// How often a store was forgotten.
     generation: u64,
+}
+
+impl Tracking {
+    fn number(&self, store: &str) -> Option<i64> {
+        self.stores.iter().find(|(_, address)| *address == store).map(|(number, _)| *number)
+    }
+
+    fn number_or_new(&mut self, store: &str) -> i64 {
+        self.number(store).unwrap_or_else(|| {
+            self.last_number += 1;
+            self.stores.insert(self.last_number, store.to_owned());
+            self.last_number
+        })
+    }
 }
 
 /// The replicas of one name, by store address.
@@ -53,9 +74,10 @@ fn failed(error: rusqlite::Error) -> FsError {
     FsError::new(Code::Io, format!("replica table: {error}"))
 }
 
-fn row_of(row: &Row<'_>, tracking: &Tracking) -> rusqlite::Result<(String, v1::Copy)> {
+/// A replica and its store; `None` if that was forgotten.
+fn row_of(row: &Row<'_>, tracking: &Tracking) -> rusqlite::Result<Option<(String, v1::Copy)>> {
     REPLICAS_READ.add(1);
-    let store: String = row.get(1)?;
+    let Some(store) = tracking.stores.get(&row.get::<_, i64>(1)?).cloned() else { return Ok(None) };
     let copy = v1::Copy {
         name: row.get(0)?,
         version: row.get::<_, i64>(2)? as u64,
@@ -64,7 +86,7 @@ fn row_of(row: &Row<'_>, tracking: &Tracking) -> rusqlite::Result<(String, v1::C
         born: row.get::<_, i64>(5)? as u64,
     };
     let watermark = tracking.watermarks.get(&store).copied().unwrap_or_default();
-    Ok((store, v1::Copy { version: held_from(&copy).version_under(watermark), ..copy }))
+    Ok(Some((store, v1::Copy { version: held_from(&copy).version_under(watermark), ..copy })))
 }
 
 impl Table {
@@ -77,6 +99,10 @@ impl Table {
 
     fn lock(&self) -> CountedConnection<'_> {
         CountedConnection::lock(&self.rows)
+    }
+
+    fn number(&self, store: &str) -> Option<i64> {
+        self.tracking.lock().number(store)
     }
 
     /// Locks the rows in order to change those of these names.
@@ -109,7 +135,14 @@ impl Table {
 
     /// Records replicas of a store. Reports older than the known state are ignored.
     pub fn add(&self, store: &str, copies: &[v1::Copy]) -> Result<()> {
+        // Before the wait for the rows, so that these do not outlast the store's registration.
+        let store = self.tracking.lock().number_or_new(store);
         let mut table = self.lock_to_change(copies.iter().map(|copy| &copy.name));
+        if !self.tracking.lock().stores.contains_key(&store) {
+            return Ok(());
+        }
+        // The table must not grow with each registration of a store.
+        self.purge_rows(&table, copies.len())?;
         let change = table.transaction().map_err(failed)?;
         // The order of `dfs_core::stores::ReplicaRecord`.
         let write = "INSERT INTO copy VALUES (?1, ?2, ?3, ?4, ?5, ?6) ON CONFLICT DO UPDATE SET \
@@ -128,21 +161,38 @@ impl Table {
         change.commit().map_err(failed)
     }
 
-    /// Removes all entries of a store.
-    pub fn forget(&self, store: &str) -> Result<()> {
-        let table = self.lock();
-        {
-            let mut tracking = self.tracking.lock();
-            tracking.watermarks.remove(store);
-            tracking.generation += 1;
-            tracking.changed = None;
+    /// Removes all entries of a store, without waiting for the rows.
+    pub fn forget(&self, store: &str) {
+        let mut tracking = self.tracking.lock();
+        if let Some(number) = tracking.number(store) {
+            tracking.stores.remove(&number);
+            tracking.forgotten.push(number);
         }
-        table.execute("DELETE FROM copy WHERE store = ?1", [store]).map(drop).map_err(failed)
+        tracking.watermarks.remove(store);
+        tracking.generation += 1;
+        tracking.changed = None;
+    }
+
+    /// Deletes a page of the rows of forgotten stores. Returns false once there are none.
+    pub fn purge(&self) -> Result<bool> {
+        self.purge_rows(&self.lock(), PAGE)
+    }
+
+    fn purge_rows(&self, table: &Connection, limit: usize) -> Result<bool> {
+        let Some(store) = self.tracking.lock().forgotten.first().copied() else { return Ok(false) };
+        let delete = "DELETE FROM copy WHERE (name, store) IN \
+                      (SELECT name, store FROM copy WHERE store = ?1 LIMIT ?2)";
+        let mut delete = table.prepare_cached(delete).map_err(failed)?;
+        if delete.execute((store, limit as i64)).map_err(failed)? < limit {
+            self.tracking.lock().forgotten.retain(|number| *number != store);
+        }
+        Ok(true)
     }
 
     /// Removes these replicas of a store.
     pub fn remove(&self, store: &str, names: &[String]) -> Result<()> {
         let mut table = self.lock_to_change(names.iter());
+        let store = self.number(store);
         let change = table.transaction().map_err(failed)?;
         for name in names {
             let gone = "DELETE FROM copy WHERE name = ?1 AND store = ?2";
@@ -156,6 +206,7 @@ impl Table {
         let lost = "DELETE FROM copy WHERE name = ?1 AND store = ?2 \
                     AND version <= ?3 AND born = ?4 AND NOT tombstone";
         let table = self.lock_to_change([&copy.name].into_iter());
+        let store = self.number(store);
         let gone = table.execute(lost, (&copy.name, store, copy.version as i64, copy.born as i64));
         gone.map(drop).map_err(failed)
     }
@@ -166,23 +217,16 @@ impl Table {
         let uncovered = "DELETE FROM copy INDEXED BY copy_uncovered \
                          WHERE (tombstone OR version <= born) AND version < ?1";
         table.execute(uncovered, [minver as i64]).map_err(failed)?;
-        let next = "SELECT store FROM copy WHERE store > ?1 ORDER BY store LIMIT 1";
-        let mut store = String::new();
-        loop {
-            let found = table.query_row(next, [&store], |row| row.get(0)).optional();
-            let Some(found) = found.map_err(failed)? else { return Ok(()) };
-            store = found;
-            if self
-                .tracking
-                .lock()
-                .watermarks
-                .get(&store)
-                .is_none_or(|watermark| *watermark < minver)
-            {
-                let old = "DELETE FROM copy WHERE store = ?1 AND version < ?2";
-                table.execute(old, (&store, minver as i64)).map_err(failed)?;
-            }
+        let behind = {
+            let Tracking { stores, watermarks, .. } = &*self.tracking.lock();
+            let behind = stores.iter().filter(|(_, store)| watermarks.get(*store) < Some(&minver));
+            Vec::from_iter(behind.map(|(number, _)| *number))
+        };
+        for store in behind {
+            let old = "DELETE FROM copy WHERE store = ?1 AND version < ?2";
+            table.execute(old, (store, minver as i64)).map_err(failed)?;
         }
+        Ok(())
     }
 
     /// The files that were written with this version.
@@ -198,6 +242,7 @@ impl Table {
     /// The number of replicas of a store.
     pub fn count(&self, store: &str) -> Result<u64> {
         let read = "SELECT count(*) FROM copy WHERE store = ?1 AND NOT tombstone";
+        let store = self.number(store);
         let count = self.lock().query_row(read, [store], |row| row.get::<_, i64>(0));
         Ok(count.map_err(failed)? as u64)
     }
@@ -208,7 +253,10 @@ impl Table {
         let mut read =
             table.prepare_cached("SELECT * FROM copy WHERE name = ?1").map_err(failed)?;
         let found = read.query_map([name], |row| row_of(row, &tracking)).map_err(failed)?;
-        found.collect::<rusqlite::Result<_>>().map_err(failed)
+        found
+            .filter_map(rusqlite::Result::transpose)
+            .collect::<rusqlite::Result<_>>()
+            .map_err(failed)
     }
 
     /// The next page of names after `after`, in order, with their replicas.
@@ -223,25 +271,55 @@ impl Table {
         self.between(&format!("{ino}."), &format!("{ino}/"))
     }
 
+    /// Empty only if there is no such name, however many forgotten rows come first.
     fn between(&self, after: &str, before: &str) -> Result<Vec<(String, Holders)>> {
+        let mut after = after.to_owned();
+        loop {
+            let mut page = self.stored_between(&after, before)?;
+            let Some((last, _)) = page.last() else { return Ok(page) };
+            after.clone_from(last);
+            page.retain(|(_, holders)| !holders.is_empty());
+            if !page.is_empty() {
+                return Ok(page);
+            }
+        }
+    }
+
+    fn stored_between(&self, after: &str, before: &str) -> Result<Vec<(String, Holders)>> {
         let (table, tracking) = (self.lock(), self.tracking.lock());
         let read = format!(
             "SELECT * FROM copy WHERE name IN (SELECT DISTINCT name FROM copy \
              WHERE name > ?1 AND name < ?2 ORDER BY name LIMIT {PAGE}) ORDER BY name"
         );
         let mut read = table.prepare_cached(&read).map_err(failed)?;
+        let named = |row: &Row<'_>| Ok((row.get::<_, String>(0)?, row_of(row, &tracking)?));
         let mut page: Vec<(String, Holders)> = Vec::new();
-        for row in read.query_map([after, before], |row| row_of(row, &tracking)).map_err(failed)? {
-            let (store, copy) = row.map_err(failed)?;
-            if page.last().is_none_or(|(name, _)| *name != copy.name) {
-                page.push((copy.name.clone(), Holders::new()));
+        for row in read.query_map([after, before], named).map_err(failed)? {
+            let (name, replica) = row.map_err(failed)?;
+            if page.last().is_none_or(|(last, _)| *last != name) {
+                page.push((name, Holders::new()));
             }
             if let Some((_, holders)) = page.last_mut() {
-                holders.insert(store, copy);
+                holders.extend(replica);
             }
         }
         Ok(page)
     }
+}
+
+#[test]
+fn rows_of_a_forgotten_store_are_invisible_until_they_are_purged() {
+    let table = Table::new().unwrap();
+    let copy = |n| v1::Copy { name: format!("1.1.{n:05}"), version: 1, ..v1::Copy::default() };
+    table.add("s1", &Vec::from_iter((0..3 * PAGE).map(copy))).unwrap();
+    table.forget("s1");
+    let last = copy(3 * PAGE - 1);
+    table.add("s1", std::slice::from_ref(&last)).unwrap();
+    let expected = [(last.name.clone(), Holders::from([("s1".to_owned(), last)]))];
+    assert_eq!(table.page("").unwrap(), expected);
+    assert_eq!((table.count("s1"), table.holders(&copy(9).name)), (Ok(1), Ok(Holders::new())));
+    while table.purge().unwrap() {}
+    assert_eq!(table.stored_between("", "~").unwrap(), expected);
 }
 
 #[test]
@@ -265,7 +343,7 @@ fn table_keeps_the_newest_report_of_each_store() {
     assert_eq!(table.holders("/a").unwrap().len(), 2, "both have newer reports");
     table.lost("s1", &copy(5, false)).unwrap();
     assert_eq!(table.holders("/a").unwrap().len(), 1);
-    table.forget("s2").unwrap();
+    table.forget("s2");
     table.raise(6).unwrap();
     assert_eq!(table.holders("/a").unwrap(), Holders::new());
 }
@@ -286,7 +364,7 @@ fn watermark_applies_to_one_registration_of_one_store() {
     table.raise(9).unwrap();
     assert_eq!(versions(), [9]);
     // The store returns with an older copy of its directory, and a delayed reply follows.
-    table.forget("s2").unwrap();
+    table.forget("s2");
     table.add("s2", &object).unwrap();
     table.set_watermark("s2", 9, generation);
     assert_eq!((versions(), table.take_changed()), (vec![2], None));

@@ -74,7 +74,9 @@ impl Storage {
     pub fn is_complete(&self) -> bool {
         let Storage::Cluster(prober) = self else { return true };
         let membership = prober.cluster().membership();
-        prober.failed.is_empty() && membership.registered.len() >= membership.expected
+        prober.failed.is_empty()
+            && prober.is_listed()
+            && membership.registered.len() >= membership.expected
     }
 }
 

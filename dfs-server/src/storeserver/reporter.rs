@@ -1,9 +1,11 @@
 //! A file store's reports to the name server: all replicas at registration, then changes and
 //! heartbeats.
 
+mod registration;
+
 use super::binding::leader_identity;
 use super::peers::Names;
-use super::{FileStore, Guard, Peers};
+use super::{FileStore, Guard, Peers, REGISTRATION_PART};
 use crate::auth::LOGIN_HINT;
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
@@ -11,17 +13,17 @@ use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Result};
 use dfs_oracle::LeaderLookup;
 use dfs_proto::call::{Reply, answer};
-use dfs_proto::convert::{identity_to, object_to};
+use dfs_proto::convert::object_to;
 use dfs_proto::v1;
 use parking_lot::Mutex;
 use rand::TryRng;
 use rand::rngs::SysRng;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_stream::wrappers::ReceiverStream;
 
 /// The heartbeat interval. It is far below the store timeout, so that a new leader is found
 /// quickly.
@@ -31,8 +33,6 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 const UNREPORTED_PART: u64 = 64;
 /// The request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for a registration, which lists all replicas.
-const REGISTER: Duration = Duration::from_secs(600);
 /// The timeout for a heartbeat that triggers garbage collection.
 const RECLAIM: Duration = Duration::from_secs(15);
 /// The delay between registration attempts.
@@ -75,6 +75,8 @@ struct Inner {
     more: Notify,
     /// The leader that ZooKeeper last announced.
     announced: watch::Sender<Option<String>>,
+    /// The replicas in one part of a registration.
+    part_len: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -85,6 +87,8 @@ struct PendingReport {
     /// The queue has overflowed, so the store must register again.
     is_lost: bool,
     is_registered: bool,
+    /// The last registration, while it can be continued.
+    admission: Option<registration::Admission>,
     /// ZooKeeper or the drain state has changed since the last heartbeat.
     is_beat_due: bool,
     /// The free space in the last heartbeat.
@@ -107,7 +111,9 @@ impl Reporter {
         let (guard, pending, more, announced) = Default::default();
         let instance = SysRng.try_next_u64().unwrap_or_else(|_| std::process::id().into()).max(1);
         let store = v1::StoreInfo { instance, ..store };
-        Reporter(Arc::new(Inner { leaders, store, peers, guard, pending, more, announced }))
+        let part_len = REGISTRATION_PART.into();
+        let inner = Inner { leaders, store, peers, guard, pending, more, announced, part_len };
+        Reporter(Arc::new(inner))
     }
 
     /// The address, failure domain and instance number of the store.
@@ -201,13 +207,13 @@ impl Reporter {
         A: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
         let (known, mut failed) = (self.leader(), None);
-        let mut last = FsError::new(Code::Unavailable, "no name server is reachable");
+        let mut errors = BTreeMap::new();
         let mut left: VecDeque<String> = known.into_iter().collect();
         let mut asked = false;
         loop {
             let Some(leader) = left.pop_front() else {
                 if std::mem::replace(&mut asked, true) {
-                    return Err(last);
+                    return Err(unreachable(errors));
                 }
                 left = self.0.leaders.candidates().await?.into();
                 // It may be frozen, and then costs another timeout.
@@ -223,7 +229,8 @@ impl Reporter {
             match answered {
                 Err(error) if error.code == Code::Unavailable => {
                     self.0.pending.lock().leader.take_if(|known| *known == leader);
-                    (last, failed) = (error, Some(leader));
+                    errors.insert(leader.clone(), error.message);
+                    failed = Some(leader);
                 }
                 answered => {
                     self.0.pending.lock().leader = Some(leader);
@@ -277,7 +284,7 @@ impl Reporter {
 
     /// Registers and reports until the process ends, or until the store turns out to be a copy.
     pub(super) async fn run(self, store: Arc<FileStore>) {
-        let mut refusal = None;
+        let (mut refusal, mut outage) = (None, None);
         loop {
             match Box::pin(self.register(&store)).await {
                 Err(error) if error.code == Code::Invalid => {
@@ -295,11 +302,11 @@ impl Reporter {
                         .await;
                 }
                 Ok(minver) => {
-                    refusal = None;
+                    (refusal, outage) = (None, None);
                     tracing::info!("registered with the name server");
                     self.0.pending.lock().is_registered = true;
                     store.announcer.unannounced.notify_one();
-                    let error = Box::pin(self.run_heartbeats(&store, minver)).await;
+                    let error = Box::pin(self.stay_registered(&store, minver)).await;
                     tracing::info!(why = %error, "registering with the name server again");
                 }
                 Err(error) if error.code == Code::NotPermitted => tracing::warn!(
@@ -311,55 +318,18 @@ impl Reporter {
                     tracing::debug!(%error, "cannot register with the name server");
                     sleep(HEARTBEAT).await;
                 }
-                Err(error) => tracing::debug!(%error, "no name server yet"),
+                Err(error) if error.code != Code::Unavailable => {
+                    tracing::debug!(%error, "cannot register with the name server yet");
+                }
+                Err(error) if outage.as_ref() == Some(&error) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot reach a name server");
+                    outage = Some(error);
+                }
             }
             // Ends early when ZooKeeper announces a change.
             let _ = timeout(PAUSE, self.0.announced.subscribe().changed()).await;
         }
-    }
-
-    /// Returns this store's `minver`.
-    async fn register(&self, store: &Arc<FileStore>) -> Result<u64> {
-        {
-            let mut pending = self.0.pending.lock();
-            *pending = PendingReport { leader: pending.leader.take(), ..PendingReport::default() };
-        }
-        let refused = || FsError::new(Code::Exists, "it was refused as a copy of another store");
-        let store_id = store.store_id.get().ok_or_else(refused)?;
-        let minver = self.send_heartbeat(store).await?.minver;
-        let info = store.local.heartbeat_info().await;
-        if info.condition() == v1::StoreCondition::Failed {
-            return Err(FsError::new(Code::Io, info.fault));
-        }
-        let identity = store.binding.identity().map(identity_to);
-        if identity.is_some() {
-            // First, so that the name server does not count on replicas that leave service.
-            store.local.spawn_blocking(move |local| local.raise(minver)).await?;
-        }
-        let own = store.local.spawn_blocking(|local| local.copies.minver()).await?;
-        let info = Some(store.local.heartbeat_info().await);
-        let highest = store.local.spawn_blocking(|local| local.copies.highest()).await?;
-        let first =
-            v1::RegisterReq { store: info, highest, identity, store_id, copies: Vec::new() };
-        let rep = self.call_leader(REGISTER, first, |mut names, first| {
-            let all = registration_stream(store, first);
-            async move { names.register_files_and_tombstones(all).await }
-        });
-        let v1::RegisterRep { minver, cluster, trust, identity, .. } = rep.await?;
-        let leader = leader_identity(identity, cluster.as_ref());
-        store.binding.admit_leader(leader).await?;
-        self.0.guard.update(trust);
-        let recorded = store.binding.record_leader(leader).await;
-        let recorded = recorded.and(store.gossip.record_leader_reply(cluster).await);
-        // A store that cannot write still serves its replicas.
-        if store.local.condition().0 == v1::StoreCondition::ReadOnly {
-            return Ok(own);
-        }
-        recorded?;
-        if store.local.spawn_blocking(move |local| local.raise(minver)).await? {
-            fail!(Stale, "replicas were quarantined while registering");
-        }
-        Ok(own)
     }
 
     /// Has the name server free space for a write of `len` bytes. Returns whether it could.
@@ -399,7 +369,7 @@ impl Reporter {
         Ok(rep)
     }
 
-    /// Sends reports and heartbeats until the store must register again, and returns the reason.
+    /// Sends reports and heartbeats until one fails, and returns the reason.
     /// `registered` is the store's `minver` at its registration.
     async fn run_heartbeats(&self, store: &Arc<FileStore>, registered: u64) -> FsError {
         loop {
@@ -433,23 +403,23 @@ impl Reporter {
         }
     }
 
-    /// Sends queued reports until a heartbeat is due. A request is never cancelled. If one fails,
-    /// the next registration reports its replica.
+    /// Sends queued reports until a heartbeat is due. A report that fails stays in the queue.
     async fn send_reports(&self, due: Instant) -> Result<()> {
         let mut bytes_left = (self.0.pending.lock().free_bytes / UNREPORTED_PART).max(STRIPE_UNIT);
         while Instant::now() < due && bytes_left > 0 {
             let next = {
-                let mut pending = self.0.pending.lock();
+                let pending = self.0.pending.lock();
                 require!(!pending.is_lost, NoMemory, "the report queue overflowed");
                 if pending.is_beat_due {
                     break;
                 }
-                pending.copies.pop_front()
+                pending.copies.front().cloned()
             };
             match next {
                 Some(copy) => {
                     bytes_left = bytes_left.saturating_sub(copy.len);
                     self.add(copy, false, TIMEOUT).await?;
+                    self.0.pending.lock().copies.pop_front();
                 }
                 None => drop(timeout_at(due, self.0.more.notified()).await),
             }
@@ -458,29 +428,13 @@ impl Reporter {
     }
 }
 
-/// The registration stream: the store's identity, then all replicas. After a read error the stream
-/// never ends, because unlisted replicas would count as lost.
-fn registration_stream(
-    store: &Arc<FileStore>,
-    first: v1::RegisterReq,
-) -> ReceiverStream<v1::RegisterReq> {
-    let (tx, rx) = mpsc::channel(1);
-    let mut pages = store.pages();
-    dfs_threads::spawn(async move {
-        let mut first = Some(first);
-        while let Some(page) = pages.recv().await {
-            let Ok(copies) =
-                page.inspect_err(|error| tracing::error!(%error, "cannot list replicas"))
-            else {
-                return tx.closed().await;
-            };
-            let request = v1::RegisterReq { copies, ..first.take().unwrap_or_default() };
-            if tx.send(request).await.is_err() {
-                return;
-            }
-        }
-    });
-    ReceiverStream::new(rx)
+/// The error of a call that has failed at each of these addresses.
+fn unreachable(errors: BTreeMap<String, String>) -> FsError {
+    let each = Vec::from_iter(errors.iter().map(|(address, error)| format!("{address}: {error}")));
+    match each.is_empty() {
+        true => FsError::new(Code::Unavailable, "ZooKeeper has no leader for this cluster"),
+        false => FsError::new(Code::Unavailable, each.join("; ")),
+    }
 }
 
 #[test]

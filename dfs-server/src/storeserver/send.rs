@@ -148,6 +148,8 @@ impl FileStore {
                     }
                     return Ok(());
                 }
+                // A store that is still listing its replicas is only a candidate.
+                Err(error) if error.code == Code::NotFound => {}
                 Err(error) => last = error,
             }
         }

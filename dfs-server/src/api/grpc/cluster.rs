@@ -1,6 +1,7 @@
 //! The `NameServer` service: reports from file stores, and replica lookup for clients.
 
 use super::{Answer, ClusterState, NOBODY, Services};
+use crate::cluster::parts::{register_part, register_stream};
 use crate::cluster::space::make_room;
 use crate::storeserver::names::Name;
 use bytes::Bytes;
@@ -8,10 +9,11 @@ use dfs_core::extent::ObjectName;
 use dfs_core::stores::{Right, to_create, to_read};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Request as _;
-use dfs_proto::convert::{identity_from, ino_from, object_from};
+use dfs_proto::convert::{ino_from, object_from};
 use dfs_proto::status::to_error;
 use dfs_proto::v1::name_server_server::NameServer;
 use dfs_proto::v1::*;
+use futures_util::TryStreamExt;
 use std::time::Duration;
 use tonic::{Request, Streaming};
 
@@ -21,22 +23,6 @@ fn store_of(store: Option<StoreInfo>) -> Result<StoreInfo> {
 }
 
 impl Services {
-    async fn register_store(&self, mut stream: Streaming<RegisterReq>) -> Result<RegisterRep> {
-        let cluster = &self.cluster()?.cluster;
-        let has_bucket = self.server.objects.bucket().is_some();
-        require!(!has_bucket, NotSupported, "a name server with --bucket uses no file stores");
-        let mut next = async || stream.message().await.map_err(|status| to_error(&status));
-        let first = next().await?.unwrap_or_default();
-        let (store, recorded) = (store_of(first.store)?, identity_from(first.identity));
-        let mut registration = cluster.register(store, recorded, first.store_id).await?;
-        registration.add(first.copies).await?;
-        while let Some(more) = next().await? {
-            registration.add(more.copies).await?;
-        }
-        let rep = Box::pin(registration.finish(first.highest)).await?;
-        Ok(RegisterRep { trust: self.trust(), ..rep })
-    }
-
     /// The authorization data for the stores, if authentication is enabled.
     fn trust(&self) -> Option<Trust> {
         self.security.as_ref().map(|security| security.trust())
@@ -140,7 +126,20 @@ impl NameServer for Services {
         &self,
         req: Request<Streaming<RegisterReq>>,
     ) -> Answer<RegisterRep> {
-        self.answer("store_register", NOBODY, Box::pin(self.register_store(req.into_inner()))).await
+        let work = async {
+            let stream = req.into_inner().map_err(|status| to_error(&status));
+            let rep = register_stream(&self.cluster()?.cluster, stream).await?;
+            Ok(RegisterRep { trust: self.trust(), ..rep })
+        };
+        self.answer("store_register", NOBODY, Box::pin(work)).await
+    }
+
+    async fn register_part(&self, req: Request<RegisterPartReq>) -> Answer<RegisterRep> {
+        let work = async {
+            let rep = register_part(&self.cluster()?.cluster, req.into_inner()).await?;
+            Ok(RegisterRep { trust: self.trust(), ..rep })
+        };
+        self.answer("store_register", NOBODY, Box::pin(work)).await
     }
 
     async fn heart_beat(&self, req: Request<HeartBeatReq>) -> Answer<HeartBeatRep> {
@@ -151,7 +150,7 @@ impl NameServer for Services {
             let has_room = needs_space
                 && rep.registered
                 && Box::pin(make_room(cluster, &store, write_bytes, missing_bytes)).await?;
-            Ok(HeartBeatRep { trust: self.trust(), has_room, ..rep })
+            Ok(HeartBeatRep { trust: self.trust(), has_room, accepts_parts: true, ..rep })
         };
         self.answer("store_beat", NOBODY, work).await
     }

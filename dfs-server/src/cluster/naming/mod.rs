@@ -167,6 +167,10 @@ impl Namer {
         let holders = self.replicas.table.holders(path)?;
         let Some(last) = newest(&held(&holders)) else { return Ok(()) };
         let doubtful = self.queue.expected(path, last.born);
+        if doubtful.is_none() {
+            // So may one that is still listing, unless this leader has allocated the version.
+            self.replicas.is_listed()?;
+        }
         let is_source = |(store, copy): &(String, v1::Copy)| {
             let is_doubtful = doubtful.as_ref().is_some_and(|stores| stores.contains(store));
             held_from(copy).age() == last.age() && !is_doubtful && self.is_member(store)

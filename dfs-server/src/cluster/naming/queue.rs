@@ -113,7 +113,7 @@ impl Namer {
                 is_recorded = self.record_epoch().await.inspect_err(log).is_ok();
             }
             let _ = timeout(timers().repair, self.queue.more.notified()).await;
-            self.replicas.await_ready().await;
+            self.replicas.await_listed().await;
             let (retries, is_scan_due) = {
                 let mut state = self.queue.state.lock();
                 (std::mem::take(&mut state.retries), std::mem::take(&mut state.is_scan_due))

@@ -148,11 +148,30 @@ fn impaired_store_loses_its_weight_only_while_enough_others_work() {
 fn regression_store_is_awaited_while_its_registration_makes_progress() {
     let known = BTreeSet::from(["a".to_owned()]);
     let mut registry = StoreRegistry::after(known, BTreeSet::new(), BTreeSet::new());
-    registry.set_registering("new", Some(seconds(100)));
-    assert!(!registry.awaits_registration(seconds(100)));
-    registry.set_registering("a", Some(seconds(100)));
-    assert!(registry.awaits_registration(seconds(130)) && !registry.is_down("a"));
-    assert!(!registry.awaits_registration(seconds(131)));
+    registry.listings.begin("new", 1);
+    assert!(!registry.awaits_registration());
+    registry.listings.begin("a", 1);
+    assert!(registry.awaits_registration() && !registry.is_down("a"));
+    registry.leave("a");
+    assert!(!registry.awaits_registration());
+}
+
+#[test]
+fn member_that_is_listing_stays_alive_by_its_parts_and_is_not_empty() {
+    let mut registry = StoreRegistry::default();
+    let [replaced, current] = [1, 1].map(|epoch| registry.listings.begin("a", epoch));
+    assert!(!registry.listings.is_running("a", replaced));
+    let info = StoreInfo { draining: true, ..reporting("a", StoreCondition::Healthy) };
+    registry.draining.insert("a".into());
+    registry.enter(info.clone(), seconds(0));
+    registry.record_heartbeat(info, seconds(1));
+    registry.note_progress("a", seconds(1000));
+    assert_eq!(registry.remove_expired(seconds(1030)), [""; 0]);
+    assert_eq!((registry.listing().count(), registry.infos()[0].copies), (1, 1));
+    registry.listings.complete("a");
+    assert_eq!((registry.listing().count(), registry.infos()[0].copies), (0, 0));
+    assert_eq!(registry.remove_expired(seconds(1031)), ["a"]);
+    assert!(!registry.listings.is_complete("a", current));
 }
 
 #[test]

@@ -160,6 +160,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         | "NameServer.DoRead"
         | "NameServer.List"
         | "NameServer.RegisterFilesAndTombstones"
+        | "NameServer.RegisterPart"
         | "NameServer.HeartBeat"
         | "NameServer.AddFileOrTombstone"
         | "NameServer.Drain"

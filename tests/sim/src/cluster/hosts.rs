@@ -107,6 +107,8 @@ pub async fn file_store(site: Rc<Site>, name: String) -> turmoil::Result {
     let leaders = LeaderDiscovery::Listed(NAME_SERVERS.map(address).into());
     let info = StoreInfo { address: address(&name), ..StoreInfo::default() };
     let reporter = Reporter::new(leaders, info, peers());
+    // Faults then also strike while a store serves and its list is incomplete.
+    reporter.set_part_len(std::num::NonZeroUsize::MIN);
     let keeper = FileStore::new(address(&name), objects, copies, reporter, machine::THREADS);
     keeper.load_index()?;
     dfs_threads::spawn(keeper.clone().keep_reporting());

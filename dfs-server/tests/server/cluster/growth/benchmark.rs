@@ -4,6 +4,7 @@
 //! `DFS_BENCH_OBJECTS` lists the sizes, separated by commas. One million objects need 5 GB in
 //! `TMPDIR`.
 
+use super::failover::{is_listed, read_and_write};
 use super::populated::{Populated, Rows, metric, scrape};
 use crate::cluster::site::Server;
 use std::time::{Duration, Instant};
@@ -15,6 +16,10 @@ const TIMERS: &str = "renewal=1900ms";
 const WINDOW: Duration = Duration::from_secs(66);
 const SCRAPES: u32 = 6;
 const CHANGED_FILES: usize = 30;
+/// The stores look for a leader every 0.3 s, so one failover says little.
+const FAILOVERS: u32 = 15;
+/// The limit for the time of a failover at the largest size, relative to the smallest.
+const FAILOVER_RATIO_MAX: f64 = 1.5;
 const DEADLINE: Duration = Duration::from_secs(3600);
 /// `USER_HZ`, which is the same on all architectures that dfs supports.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -78,7 +83,7 @@ async fn wait(what: &str, interval: Duration, mut is_done: impl AsyncFnMut() -> 
 
 async fn until_registered(cluster: &Populated) {
     let interval = Duration::from_millis(100);
-    wait("the stores register", interval, async || cluster.registered().await == 2).await;
+    wait("the stores list their replicas", interval, async || is_listed(cluster).await).await;
 }
 
 async fn until_renewed(cluster: &Populated) {
@@ -155,4 +160,49 @@ async fn background_work_by_number_of_objects() {
     for objects in sizes.split(',') {
         measure(objects.parse().expect("DFS_BENCH_OBJECTS lists numbers")).await;
     }
+}
+
+/// The mean time from the start of a new leader to the end of its first read and write.
+async fn failover_s(objects: u64) -> f64 {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Populated::sparse(dir.path(), objects, "repair=20s").await;
+    cluster.names.begin();
+    until_registered(&cluster).await;
+    let (mut times, interval) = (Vec::new(), Duration::from_millis(5));
+    for round in 0..FAILOVERS {
+        cluster.names.kill();
+        // As during an election, the stores notice that the leader is gone.
+        for store in &cluster.stores {
+            let has_noticed = async || metric(&scrape(store).await, "filestore_registered") == 0;
+            wait("a store misses the leader", interval * 10, has_noticed).await;
+        }
+        // Spreads the starts evenly over the interval at which the stores look for a leader.
+        sleep(Duration::from_millis(300) * round / FAILOVERS).await;
+        let began = Instant::now();
+        cluster.names.begin();
+        wait("the stores serve", interval, async || cluster.registered().await == 2).await;
+        read_and_write(&cluster, objects / 100 - 1, &format!("new{round}")).await;
+        times.push(began.elapsed().as_secs_f64());
+        if round + 1 == FAILOVERS {
+            until_registered(&cluster).await;
+            println!("{objects} objects: listed after {:.1} s", began.elapsed().as_secs_f64());
+        }
+    }
+    let mean = times.iter().sum::<f64>() / f64::from(FAILOVERS);
+    let longest = times.into_iter().fold(0.0, f64::max);
+    println!("{objects} objects: first read and write after {mean:.2} s, at most {longest:.2} s");
+    mean
+}
+
+#[tokio::test]
+#[ignore = "a benchmark that takes minutes: `scripts/bench failover`"]
+async fn failover_by_number_of_objects() {
+    let sizes = std::env::var("DFS_BENCH_OBJECTS").unwrap_or("10000,1000000".into());
+    let mut times = Vec::new();
+    for objects in sizes.split(',') {
+        times.push(failover_s(objects.parse().expect("DFS_BENCH_OBJECTS lists numbers")).await);
+    }
+    let ratio = times[times.len() - 1] / times[0];
+    println!("the last size takes {ratio:.2} times as long as the first");
+    assert!(ratio <= FAILOVER_RATIO_MAX, "the limit is {FAILOVER_RATIO_MAX}");
 }

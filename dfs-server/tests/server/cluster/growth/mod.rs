@@ -1,6 +1,7 @@
 //! Background work follows change, not size, and renewal by watermark keeps the rules of `minver`.
 
 mod benchmark;
+mod failover;
 mod populated;
 
 use super::site::{Server, put, until};

@@ -57,7 +57,8 @@ pub fn object_path(store: &Path, object: ObjectName) -> PathBuf {
     store.join("objects").join(name::leaf_dir(name::leaf(object.ino))).join(name::text(object))
 }
 
-fn fill_metadata(dir: &Path, files: &[u64]) {
+/// Adds these files to the metadata of a name server that is not running.
+pub fn fill_metadata(dir: &Path, files: &[u64]) {
     let data = DataDir::open(dir).unwrap();
     let store = metadata::open(&data.meta_db()).unwrap();
     let (epoch, key) = (store.raise_epoch().unwrap(), store.recover().unwrap().cookie_key);
@@ -86,8 +87,9 @@ fn fill_metadata(dir: &Path, files: &[u64]) {
     store.finish().unwrap();
 }
 
-/// With `like`, the objects are hard links to those of that store.
-fn fill_store(dir: &Path, files: &[u64], like: Option<&Path>) {
+/// With `like`, the objects are hard links to those of that store. Those of the files before
+/// `first_stored` are only in the index.
+fn fill_store(dir: &Path, files: &[u64], first_stored: u64, like: Option<&Path>) {
     let data = DataDir::open(dir).unwrap();
     let index = ReplicaIndex::open(&data.copies()).unwrap();
     for files in files.chunks(BATCH_FILES) {
@@ -97,6 +99,7 @@ fn fill_store(dir: &Path, files: &[u64], like: Option<&Path>) {
             for object in (0..FILE_OBJECTS).map(|n| object(file, n)) {
                 let path = object_path(dir, object);
                 match like {
+                    _ if file < first_stored => {}
                     Some(like) => fs::hard_link(object_path(like, object), path).unwrap(),
                     None => fs::write(path, object_file::seal(object, vec![7])).unwrap(),
                 }
@@ -137,6 +140,21 @@ pub async fn scrape(server: &Server) -> String {
 impl Populated {
     /// Writes the data directories. The stores run afterwards, but not the name server.
     pub async fn new(dir: &Path, objects: u64, timers: &'static str) -> Populated {
+        Populated::create(dir, objects, 0, timers).await
+    }
+
+    /// Like [`Populated::new`], but only the objects of the last file are on the disks. A listing
+    /// reads only the index.
+    pub async fn sparse(dir: &Path, objects: u64, timers: &'static str) -> Populated {
+        Populated::create(dir, objects, objects / FILE_OBJECTS - 1, timers).await
+    }
+
+    async fn create(
+        dir: &Path,
+        objects: u64,
+        first_stored: u64,
+        timers: &'static str,
+    ) -> Populated {
         let start = |name: &str, args: &[&str]| {
             let metrics = free_address();
             let args = [args, &["--metrics-listen", &metrics]].concat();
@@ -149,8 +167,8 @@ impl Populated {
         names.kill();
         let files = Vec::from_iter(0..objects / FILE_OBJECTS);
         fill_metadata(&names.data_dir, &files);
-        fill_store(&dir.join("one"), &files, None);
-        fill_store(&dir.join("two"), &files, Some(&dir.join("one")));
+        fill_store(&dir.join("one"), &files, first_stored, None);
+        fill_store(&dir.join("two"), &files, first_stored, Some(&dir.join("one")));
         let stores = ["one", "two"]
             .map(|name| start(name, &["--role", "store", "--name-server", &names.address]));
         Populated { names, stores }
