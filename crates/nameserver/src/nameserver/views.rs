@@ -282,6 +282,7 @@ impl MetaStore for StoreWithViews {
 
     forward! {
         fn check_available() -> Result<()>;
+        fn probe_commit() -> Result<()>;
         fn epoch() -> Result<u16>;
         fn raise_epoch() -> Result<u16>;
         fn recover() -> Result<Recovered>;

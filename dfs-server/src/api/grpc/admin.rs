@@ -62,7 +62,8 @@ impl Admin for Services {
                 secured: self.security.is_some(),
                 quarantined,
                 quarantined_bytes,
-                ..self.server.status()?
+                // A wait for the database must not delay the other calls of this connection.
+                ..self.server.blocking(|server| server.status()).await?
             })
         })
         .await
