@@ -15,6 +15,7 @@ mod naming;
 mod placement;
 mod record;
 mod repair;
+mod space;
 mod stripes;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ pub use naming::{Naming, PathRecord, PathReport};
 pub use placement::{Key, Store, key_of, missing, ranked};
 pub use record::{Holders, ReplicaRecord, later, merged, newest};
 pub use repair::{Order, Renewal, Repair, repair, required_replicas, surplus};
+pub use space::{Capacity, capacity};
 pub use stripes::{Stripes, WIDTH, WIDTH_MAX};
 
 // Names of earlier releases.

@@ -266,7 +266,7 @@ impl NameServer {
 
     /// The status report of the server.
     pub fn status(&self) -> Result<v1::StatusRep> {
-        let space = self.objects.space()?;
+        let space = self.objects.reported_space()?;
         let recovering = self.state.lock().sessions.in_grace();
         Ok(v1::StatusRep {
             fail: None,

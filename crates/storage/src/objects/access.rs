@@ -48,6 +48,10 @@ pub trait Replicated: Send + Sync {
     fn includes_local(&self) -> bool;
     /// Capacity for file data in all stores, after replication.
     fn space(&self) -> Space;
+    /// The part of [`space`](Self::space) in which data gets all its replicas.
+    fn redundant_space(&self) -> Space {
+        self.space()
+    }
     /// How files are striped over the stores.
     fn stripes(&self) -> Stripes;
     /// Whether enough stores are up, but too few of them have reported room for new data.
@@ -155,6 +159,13 @@ impl Objects {
             (None, Some(bucket)) => Ok(bucket.space()),
             (None, None) => self.local.statfs(),
         }
+    }
+
+    /// The capacity that users are shown: what fits with all replicas. Writes are admitted, and
+    /// history gives way, by [`space`](Self::space), because one full store must not stop a cluster.
+    #[doc(hidden)]
+    pub fn reported_space(&self) -> Result<Space> {
+        self.replicated.as_ref().map_or_else(|| self.space(), |it| Ok(it.redundant_space()))
     }
 
     /// Bytes available for new objects in the bucket, or else on the local disk.
