@@ -17,6 +17,8 @@ use tokio::time::timeout;
 
 /// Timeout for simple requests. A healthy daemon replies within milliseconds.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a request to the name server, followed by one to each file store.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Timeout for requests that process megabytes, perhaps over a slow link or on a busy disk.
 const WORK_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -52,6 +54,7 @@ macro_rules! requests {
 requests! {
     Status: MountStatusReq -> MountStatusRep within REPLY_TIMEOUT,
     Waiting: WaitingReq -> WaitingRep within REPLY_TIMEOUT,
+    ProbeStores: ProbeStoresReq -> ProbeStoresRep within PROBE_TIMEOUT,
     CacheList: CacheListReq -> CacheListRep within REPLY_TIMEOUT,
     CachePin: CachePinReq -> CachePinRep within REPLY_TIMEOUT,
     CacheFetch: CacheFetchReq -> CacheFetchRep within WORK_TIMEOUT,

@@ -32,7 +32,7 @@ pub enum Invocation {
 /// The arguments of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountArgs {
-    /// The source as written, shown in the mount table.
+    /// The source as written.
     pub source_text: String,
     /// The same, parsed.
     pub source: Source,
@@ -46,6 +46,14 @@ pub struct MountArgs {
     pub foreground: bool,
     /// Check everything but do not mount.
     pub fake: bool,
+}
+
+impl MountArgs {
+    /// The source in the mount table, from which `dfs` learns the server. The table has no dfs
+    /// options, so a source that names ZooKeeper gets its scheme.
+    pub(crate) fn listed_source(&self) -> &str {
+        if self.options.oracle.is_some() { &self.source.canonical } else { &self.source_text }
+    }
 }
 
 /// The arguments of an unmount.

@@ -81,7 +81,7 @@ impl Connection {
     pub(crate) fn announce(&self, plan: &Plan) -> Result<OwnMount> {
         let own = OwnMount::at(&plan.mountpoint, self.device()?);
         mounting::raise_read_ahead(&plan.mountpoint);
-        utab::add(&plan.args.source_text, &plan.mountpoint);
+        utab::add(plan.args.listed_source(), &plan.mountpoint);
         Ok(own)
     }
 

@@ -159,6 +159,11 @@ impl ControlServer {
             Ask::CachePin(pins) => Answer::CachePin(vfs.cache_pin(&pins)?),
             Ask::CacheDrop(files) => Answer::CacheDrop(vfs.cache_drop(&files)?),
             Ask::CacheCheck(part) => Answer::CacheCheck(vfs.cache_check(part).await?),
+            Ask::ProbeStores(_) => {
+                let probing = async move { vfs.probe_stores().await };
+                let probed = dfs_threads::spawn_on(&self.vfs.client().runtime, probing).await;
+                Answer::ProbeStores(probed.map_err(|e| FsError::new(Code::Io, e.to_string()))??)
+            }
             Ask::CacheFetch(part) => {
                 // Calls to the server belong to the client's runtime.
                 let fetching = dfs_threads::spawn_on(&self.vfs.client().runtime, async move {
@@ -195,7 +200,8 @@ impl ControlServer {
         };
         let calls = self.insight.waiting().into_iter().map(call).collect();
         let session = self.vfs.client().session.identity().sid;
-        WaitingRep { calls, silent_ms: self.vfs.silent_ms(), session }
+        let store_waits = self.vfs.store_waits();
+        WaitingRep { calls, silent_ms: self.vfs.silent_ms(), session, store_waits }
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Checks the arguments and locks the cache. `None` if the mount is fake.
+    /// Checks the arguments and locks the cache. `None` if there is nothing to do.
     pub(crate) fn check(args: MountArgs) -> Result<Option<(Plan, CacheLock)>> {
         if args.options.events && args.options.read_only {
             return Err(Failure::usage(
@@ -25,7 +25,11 @@ impl Plan {
         }
         personal::person(&args)?;
         let mountpoint = mounting::prepare(&args.mountpoint)?;
-        mounting::refuse_twice(&args.source, &mountpoint)?;
+        match mounting::refuse_twice(&args.source, &mountpoint) {
+            // `mount -a` does not recognize this mount, because the table spells its source otherwise.
+            Err(_) if args.options.oracle.is_some() && !args.foreground => return Ok(None),
+            checked => checked?,
+        }
         if args.fake {
             return Ok(None);
         }

@@ -44,8 +44,11 @@ fn text(vfs: &Vfs) -> String {
     let state = vfs.usage();
     let unsaved_bytes = state.unsaved.iter().map(|file| file.bytes).sum();
     let oldest_ms = state.unsaved.iter().map(|file| file.since_ms).max().unwrap_or(0);
+    let unreachable = state.unreachable_stores.len() as u64;
     for (name, help, value) in [
         ("connected", "1 if the server is reachable", state.silent_ms.is_none().into()),
+        ("stores_unreachable", "Working file stores that do not answer this mount", unreachable),
+        ("cache_failed", "1 if the cache cannot be used", (!state.cache_failure.is_empty()).into()),
         ("cache_used_bytes", "Size of the data cache", state.used_bytes),
         ("cache_limit_bytes", "Size limit of the data cache", state.limit_bytes),
         ("metadata_cache_used_bytes", "Size of the metadata cache", state.metadata_used_bytes),

@@ -173,9 +173,9 @@ fn threads() -> usize {
 /// and set-user-id files by default; a user's mount does not.
 pub fn config(args: &MountArgs) -> Config {
     let root = nix::unistd::geteuid().is_root();
-    let (options, flags, source) = (&args.options, &args.options.flags, &args.source_text);
+    let (options, flags, source) = (&args.options, &args.options.flags, args.listed_source());
     let mut list = vec![
-        MountOption::FSName(source.clone()),
+        MountOption::FSName(source.to_owned()),
         // fuser passes `Subtype` on to fusermount3 only.
         MountOption::CUSTOM("subtype=dfs".to_owned()),
         MountOption::DefaultPermissions,

@@ -11,8 +11,8 @@ use dfs_paths::{local, row, text};
 use dfs_proto::health::{check, of_status};
 use dfs_proto::json;
 use dfs_proto::v1::{
-    GrantInfo, HealthCheck, LockInfo, MountStatusRep, MountStatusReq, SessionInfo, StatusRep,
-    StoresRep,
+    GrantInfo, HealthCheck, LockInfo, MountStatusRep, MountStatusReq, ProbeStoresRep,
+    ProbeStoresReq, SessionInfo, StatusRep, StoresRep,
 };
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -22,6 +22,9 @@ const LOCK_WAIT_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Data that stays unsaved this long is stuck, not just queued for write-back.
 const UNSAVED_AGE_THRESHOLD: Duration = Duration::from_secs(60);
+
+/// A status that takes longer may be waiting for the database.
+const STATUS_WAIT: Duration = Duration::from_secs(3);
 
 /// The server's replies to the health queries.
 #[derive(Default)]
@@ -38,6 +41,8 @@ struct Replies {
     /// Set if there are persistent locks.
     persistent: Option<HealthCheck>,
     stores: StoresRep,
+    /// The failed checks of a server that cannot report its status. Nothing else is filled then.
+    obstacles: Vec<HealthCheck>,
 }
 
 /// `dfs health`
@@ -57,10 +62,10 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
     let (server, must_answer) =
         mounts::server_to_query(&mounts, server, args.path.as_deref(), named);
-    let (replies, mounts) =
-        tokio::join!(query(server), request_all(mounts.clone(), MountStatusReq {}));
+    let (replies, of_mounts) = tokio::join!(query(server), Box::pin(check_mounts(mounts.clone())));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
+        Ok(replies) if !replies.obstacles.is_empty() => replies.obstacles,
         Ok(replies) => checks(&replies),
         Err(failure @ Failure::Message(_)) => {
             let found = failure.brief().trim_start_matches("server ").to_owned();
@@ -69,7 +74,7 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
         }
         Err(other) => return Err(other),
     };
-    checks.extend(mounts.iter().flat_map(|(mount, answer)| of_mount(mount, answer)));
+    checks.extend(of_mounts);
     let mut out = Output::default();
     if args.table.json {
         out.json(&checks.iter().map(json::health_check).collect())?;
@@ -89,10 +94,48 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Reported) }
 }
 
+async fn check_mounts(mounts: Vec<Mount>) -> Vec<HealthCheck> {
+    let (mut checks, mut connected) = (Vec::new(), Vec::new());
+    for (mount, answer) in request_all(mounts, MountStatusReq {}).await {
+        checks.extend(of_mount(&mount, &answer));
+        let is_connected = answer.is_ok_and(|it| it.silent_ms.is_none() && it.refusal.is_empty());
+        connected.extend(is_connected.then_some(mount));
+    }
+    // A probe fails with a daemon of an earlier release, or for a cause that another check reports.
+    for (mount, answer) in request_all(connected, ProbeStoresReq {}).await {
+        checks.extend(answer.ok().and_then(|probes| of_store_access(&mount, &probes)));
+    }
+    checks
+}
+
+/// Checks the path from a mount to the file stores, if it uses any.
+fn of_store_access(mount: &Mount, probes: &ProbeStoresRep) -> Option<HealthCheck> {
+    let (at, ok) = (text::shown(&mount.at), probes.unreachable.is_empty());
+    let found = match ok {
+        true => format!("{at}: reaches every working file store"),
+        false => format!("{at}: no answer from the file store {}", probes.unreachable.join(", ")),
+    };
+    let hint =
+        "check the firewall and the store's --advertise; the name server relays data meanwhile";
+    (probes.probed > 0).then(|| check("store-access", ok, found, (!ok).then_some(hint)))
+}
+
 async fn query(server: &str) -> Result<Replies> {
     let client = Client::connect(server, "health").await?;
-    let asked = Instant::now();
-    let status = client.admin().status().await?;
+    let (asked, admin) = (Instant::now(), client.admin());
+    let mut status = Box::pin(admin.status());
+    let status = match tokio::time::timeout(STATUS_WAIT, &mut status).await {
+        Ok(Ok(status)) => status,
+        late => match admin.obstacles().await.unwrap_or_default() {
+            obstacles if !obstacles.is_empty() => {
+                return Ok(Replies { obstacles, ..Replies::default() });
+            }
+            _ => match late {
+                Ok(failed) => failed?,
+                Err(_) => status.await?,
+            },
+        },
+    };
     let latency = asked.elapsed();
     let reported = client.admin().health().await?;
     let Some(sessions) = client.admin().sessions_if_permitted().await? else {
@@ -106,6 +149,7 @@ async fn query(server: &str) -> Result<Replies> {
         sessions,
         grants: client.admin().grants().await?,
         locks: client.admin().locks().await?,
+        obstacles: Vec::new(),
         persistent: Box::pin(super::locks::health_check(&client)).await,
         stores: client.admin().stores().await.unwrap_or_default(),
     })

@@ -43,6 +43,8 @@ pub(super) struct Attempts<'a> {
     /// The attempts that did not reach a leader.
     unanswered: u32,
     count: u32,
+    /// Whether the attempts go to file stores, whose failure says nothing about the server.
+    pub(super) is_at_stores: bool,
 }
 
 impl<'a> Attempts<'a> {
@@ -51,7 +53,7 @@ impl<'a> Attempts<'a> {
             RetryPolicy::Hard => None,
             RetryPolicy::Soft(d) => Some(Instant::now() + d),
         };
-        Attempts { rpc, deadline, unanswered: 0, count: 0 }
+        Attempts { rpc, deadline, unanswered: 0, count: 0, is_at_stores: false }
     }
 
     /// Waits for a live session and returns its identity. Every attempt starts here.
@@ -89,9 +91,13 @@ impl<'a> Attempts<'a> {
             }
             Code::Grace(after) | Code::Retry(after) => RPC_BACKOFF.requested(after),
             Code::Unavailable | Code::StaleLeader => {
-                self.rpc.set_answering(error.code != Code::Unavailable);
-                if self.count == 3 {
-                    tracing::warn!(%error, "the server does not answer, still trying");
+                if self.is_at_stores {
+                    self.rpc.set_progressing(error.code != Code::Unavailable);
+                } else {
+                    self.rpc.set_answering(error.code != Code::Unavailable);
+                    if self.count == 3 {
+                        tracing::warn!(%error, "the server does not answer, still trying");
+                    }
                 }
                 self.unanswered += 1;
                 RPC_BACKOFF.delay(self.unanswered - 1)

@@ -8,6 +8,7 @@ mod call;
 mod capabilities;
 mod listing;
 mod objects;
+mod store_access;
 mod store_client;
 mod stores;
 pub mod transaction;
@@ -27,6 +28,7 @@ use dfs_proto::link::Link;
 use dfs_proto::window::SharedWindow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,6 +46,7 @@ pub struct Rpc {
     channels: Channels,
     direct: Arc<Direct>,
     stores: Arc<stores::Stores>,
+    store_access: Arc<store_access::StoreAccess>,
     /// Limits the file data in flight.
     pub(crate) window: SharedWindow,
     /// Per-user authentication, if each user has their own Kerberos ticket.
@@ -52,9 +55,9 @@ pub struct Rpc {
     metrics: Arc<Metrics>,
     retry_policy: RetryPolicy,
     lease_wait: Duration,
-    /// False from a failed connection attempt until the next reply.
+    /// False from a failed attempt to reach the server or the file stores until the next reply.
     answering: Arc<watch::Sender<bool>>,
-    /// The latest renewal of the session when a connection attempt last failed.
+    /// The latest renewal of the session when an attempt to reach the server last failed.
     renewal_before_failure: Arc<watch::Sender<Option<BootTime>>>,
 }
 
@@ -66,6 +69,7 @@ impl Rpc {
             channels: Channels::new(&config.server)?,
             direct: Arc::new(Direct::new(&config.server, config.threads)),
             stores: Arc::new(stores::Stores::new(config.server.clone())),
+            store_access: Arc::default(),
             window: SharedWindow::default(),
             users: config
                 .multiuser
@@ -81,10 +85,17 @@ impl Rpc {
 
     /// Records whether the server is responding.
     fn set_answering(&self, now: bool) {
-        self.answering.send_if_modified(|answering| std::mem::replace(answering, now) != now);
-        if !now {
+        self.set_progressing(now);
+        if now {
+            self.session.is_disconnected.store(false, Ordering::Relaxed);
+        } else {
             self.renewal_before_failure.send_replace(Some(self.session.renewed_at()));
         }
+    }
+
+    /// Records whether calls get replies, without a verdict about the server.
+    fn set_progressing(&self, now: bool) {
+        self.answering.send_if_modified(|answering| std::mem::replace(answering, now) != now);
     }
 
     /// Whether the session was renewed after the last failed attempt. A repeated call may get no

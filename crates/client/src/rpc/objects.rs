@@ -79,6 +79,28 @@ impl Rpc {
             && replies.await.is_ok_and(|replies| replies.iter().all(is_up)))
     }
 
+    /// Probes the file stores that work for the name server. Errors: `Unavailable`.
+    pub(crate) async fn probe_stores(&self) -> Result<v1::ProbeStoresRep> {
+        if !self.has_stores() {
+            return Ok(v1::ProbeStoresRep::default());
+        }
+        let reply = self.stores.check(self.channels.names()).await?;
+        self.store_access.update(&self.stores);
+        Ok(reply)
+    }
+
+    /// The stores that work for the name server, and have not answered this client.
+    pub(crate) fn unreachable_stores(&self) -> Vec<String> {
+        self.stores.unreachable().into_iter().collect()
+    }
+
+    /// The transfers that wait for file stores.
+    pub(crate) fn store_waits(&self) -> Vec<v1::StoreWait> {
+        let mut waits = self.store_access.waits(&self.stores);
+        waits.retain(|wait| self.has_stores() || !wait.error.is_empty() && !wait.stores.is_empty());
+        waits
+    }
+
     /// The striping over file stores; `None` if there are none or the request fails.
     pub async fn stripes(&self) -> Option<Stripes> {
         match self.has_stores() {
@@ -117,16 +139,20 @@ impl Rpc {
     ) -> Result<()> {
         let mut attempts = Attempts::new(self);
         let (mut doubtful, mut refusals) = (false, Refusals::default());
+        let mut transfer =
+            self.store_access.begin(&self.stores, self.channels.names(), name.ino, name);
         loop {
             let identity = attempts.ready().await?;
+            attempts.is_at_stores = self.has_stores();
             let caller = Some(self.caller(identity, None, creds));
             self.metrics.sent(Verb::CreateObject);
             self.metrics.sent_bytes.add(bytes.len() as u64);
             let begun = Instant::now();
-            let written = match self.has_stores() {
+            let written = match transfer.is_direct(attempts.is_at_stores) {
                 true => {
                     let wanted = self.object_access(caller, name.ino, name);
-                    let written = self.stores.create(&wanted, bytes.clone()).await;
+                    let writing = Box::pin(self.stores.create(&wanted, bytes.clone()));
+                    let written = transfer.direct(writing).await;
                     written.map_err(|e| {
                         refusals.handle_refusal(&self.stores, &wanted, Right::Create, e)
                     })
@@ -138,7 +164,7 @@ impl Rpc {
                 }
             };
             self.metrics.ended(Verb::CreateObject, begun);
-            let failure = match written {
+            let failure = match transfer.end_attempt(written).await {
                 Ok(()) => return Ok(()),
                 // An earlier attempt succeeded; a name is never reused for other bytes.
                 Err(e) if e.code == Code::Exists && doubtful => return Ok(()),
@@ -176,9 +202,12 @@ impl Rpc {
         let (mut attempts, mut refusals) = (Attempts::new(self), Refusals::default());
         // Pieces received before a failure stay valid, because objects are immutable.
         let mut pieces: Vec<Bytes> = Vec::new();
+        let mut transfer = self.store_access.begin(&self.stores, self.channels.names(), file, name);
         loop {
             let have = length(&pieces);
             let identity = attempts.ready().await?;
+            attempts.is_at_stores = self.has_stores();
+            let is_direct = transfer.is_direct(attempts.is_at_stores);
             let request = v1::ReadObjectReq {
                 name: Some(convert::object_to(name)),
                 off: off + have,
@@ -190,15 +219,16 @@ impl Rpc {
             self.metrics.sent(Verb::ReadObject);
             let begun = Instant::now();
             let reading = async {
-                if self.has_stores() {
+                let read = if is_direct {
                     let wanted = self.object_access(request.caller, file, name);
                     let (part_off, part_len) = (request.off, request.len);
-                    let read = self.stores.read(&wanted, part_off, part_len, &mut pieces).await;
-                    let handle_refusal =
-                        |e| refusals.handle_refusal(&self.stores, &wanted, Right::Read, e);
-                    return read.map_err(handle_refusal);
-                }
-                objects::read(self.channels.data(), request, &mut pieces).await
+                    let read = Box::pin(self.stores.read(&wanted, part_off, part_len, &mut pieces));
+                    let read = transfer.direct(read).await;
+                    read.map_err(|e| refusals.handle_refusal(&self.stores, &wanted, Right::Read, e))
+                } else {
+                    objects::read(self.channels.data(), request, &mut pieces).await
+                };
+                transfer.end_attempt(read).await
             };
             let read = interrupt::wait(Box::pin(reading)).await?;
             self.metrics.ended(Verb::ReadObject, begun);

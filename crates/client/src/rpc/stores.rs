@@ -18,7 +18,7 @@ use dfs_proto::replication::{Quorum, Replicator};
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{self, ObjectHeader};
 use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -34,6 +34,8 @@ const HEDGE: Duration = Duration::from_millis(40);
 const STALL: Duration = Duration::from_millis(150);
 /// Timeout for a reply of the name server.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// A store fails a check after this time without progress.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client's view of the file stores, with its connections and capabilities.
 pub(super) struct Stores {
@@ -61,6 +63,14 @@ impl StoreList {
         let is_complete = self.stores.len() >= self.rep.replicas.max(1) as usize;
         let lifetime = if is_complete { FRESH } else { FRESH_IF_INCOMPLETE };
         !self.stores.is_empty() && self.requested_at.is_some_and(|at| at.elapsed() < lifetime)
+    }
+
+    /// The stores that work for the name server, and that a client should therefore reach.
+    fn working(&self) -> impl Iterator<Item = &String> {
+        let is_emptied = |store: &v1::StoreInfo| store.draining && store.copies == 0;
+        let stores =
+            self.rep.stores.iter().filter(move |it| it.fault.is_empty() && !is_emptied(it));
+        stores.map(|store| &store.address)
     }
 
     /// Whether all stores were full. If only draining ones are left, the others are unreachable.
@@ -156,6 +166,58 @@ impl Stores {
     ) -> JoinSet<Result<()>> {
         let routes = stores.map(|store| self.channel(&store.address));
         routes.map(|route| async { objects::probe(route?).await }).collect()
+    }
+
+    /// Probes the stores that work for the name server. Fails if that does not answer.
+    pub(super) async fn check(&self, names: &Channel) -> Result<v1::ProbeStoresRep> {
+        self.now(names).await?;
+        let stores = Vec::from_iter(self.known.lock().working().cloned());
+        let mut probes = JoinSet::new();
+        for store in &stores {
+            let (store, route) = (store.clone(), self.channel(store)?);
+            probes.spawn(dfs_threads::boxed(async move {
+                let is_down = |reply: Result<()>| reply.is_err_and(|e| e.code == Code::Unavailable);
+                // The first request may get the failure of an earlier connection attempt.
+                let twice = async {
+                    is_down(objects::probe(route.clone()).await)
+                        && is_down(objects::probe(route.clone()).await)
+                };
+                let is_down = route.link.timeout(CHECK_TIMEOUT, twice).await.unwrap_or(true);
+                is_down.then_some((store, route))
+            }));
+        }
+        let mut unreachable = Vec::new();
+        for (store, route) in probes.join_all().await.into_iter().flatten() {
+            self.replicator.avoid((store.clone(), route), &Code::Unavailable.into());
+            unreachable.push(store);
+        }
+        unreachable.sort();
+        Ok(v1::ProbeStoresRep { probed: stores.len() as u32, unreachable })
+    }
+
+    /// The stores that work for the name server, and have not answered this client.
+    pub(super) fn unreachable(&self) -> BTreeSet<String> {
+        let silent = self.replicator.unreachable_for(Duration::ZERO);
+        if silent.is_empty() {
+            return BTreeSet::new();
+        }
+        self.known.lock().working().filter(|store| silent.contains(store)).cloned().collect()
+    }
+
+    /// The stores that have failed this client or the name server, or are absent.
+    pub(super) fn impaired(&self) -> Vec<String> {
+        let known = self.known.lock();
+        let has_failed =
+            |it: &&v1::StoreInfo| !it.fault.is_empty() || self.replicator.is_avoided(&it.address);
+        let failed = known.rep.stores.iter().filter(has_failed).map(|store| &store.address);
+        failed.chain(&known.rep.absent).cloned().collect()
+    }
+
+    /// The stores on which an object is normally placed.
+    pub(super) fn replica_set(&self, name: ObjectName) -> Vec<String> {
+        let known = self.known.lock();
+        let stores = known.ranked(name).into_iter().take(known.rep.replicas.max(1) as usize);
+        stores.map(|store| store.address.clone()).collect()
     }
 
     /// The links to the stores that were used.

@@ -18,6 +18,7 @@ use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::{convert, status, v1};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
@@ -121,6 +122,7 @@ async fn keep_stream_open(session: &Session, client: &mut SessionClient<Channel>
                     pause = PAUSE_MIN;
                 } else {
                     session.answered(Some(&e));
+                    session.is_disconnected.store(e.code == Code::Unavailable, Ordering::Relaxed);
                 }
                 tracing::debug!(error = %e, "control stream broke");
                 // The connection may be dead without this being detected yet.
@@ -268,6 +270,7 @@ impl<'a> Stream<'a> {
         self.session.events().inspect(|events| events.versions_lost(&lost));
         self.session.rollbacks.attached(lost, attached.first_version);
         self.session.known.admitted(&attached, &open)?;
+        self.session.is_disconnected.store(false, Ordering::Relaxed);
         self.settle(attached).await?;
         self.attached = true;
         self.session.answered(None);

@@ -8,6 +8,7 @@ use crate::transport::{self, session_client};
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::limits::{PROTOCOL_MAX, PROTOCOL_MIN};
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result, negotiate};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::session_client::SessionClient;
@@ -22,6 +23,13 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUIRED: &[&str] = &[];
 /// Retry delay for a server that is starting.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// The server's wall time at a reading of the steady clock.
+pub(super) fn time_of(steady_nanos: i128, wall_offset_nanos: i64) -> Timestamp {
+    let nanos = steady_nanos + i128::from(wall_offset_nanos);
+    let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
+    Timestamp { seconds: seconds as i64, nanos: nanos as u32 }
+}
 
 /// A session as the server granted it.
 #[derive(Clone, Debug)]

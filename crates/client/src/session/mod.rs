@@ -31,12 +31,13 @@ use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
-use establish::SessionGrant;
+use establish::{SessionGrant, time_of};
 pub use events::Events;
 pub use mount_id::MountId;
 use ops::Ops;
 use outbox::Outbox;
 pub(crate) use resume::{ResumedSession, SessionEntry, resume};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -102,6 +103,8 @@ pub struct Session {
     state: Mutex<State>,
     /// Changes whenever a wait at the gate may be over.
     gate: watch::Sender<u64>,
+    /// The last attempt to open the control stream did not reach the server. Only for reports.
+    pub(crate) is_disconnected: AtomicBool,
     pub(crate) ops: Ops,
     /// Messages to send on the control stream.
     pub outbox: Outbox,
@@ -164,6 +167,7 @@ impl Session {
             mount,
             file_system: granted.file_system,
             gate: watch::Sender::new(0),
+            is_disconnected: AtomicBool::new(false),
             outbox: Outbox::default(),
             events: OnceLock::new(),
             kick: Notify::new(),
@@ -440,13 +444,6 @@ impl Session {
         let began = self.begin_beats();
         began + period * (began.elapsed().as_nanos() / period.as_nanos() + 1) as u32
     }
-}
-
-/// The server's wall time at a reading of the steady clock.
-fn time_of(steady_nanos: i128, wall_offset_nanos: i64) -> Timestamp {
-    let nanos = steady_nanos + i128::from(wall_offset_nanos);
-    let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
-    Timestamp { seconds: seconds as i64, nanos: nanos as u32 }
 }
 
 impl State {

@@ -2,9 +2,10 @@
 
 use super::Vfs;
 use crate::config::Reads;
-use dfs_core::Ino;
-use dfs_proto::v1::{MountStatusRep, UnsavedFile};
+use dfs_core::{Ino, Result};
+use dfs_proto::v1::{MountStatusRep, ProbeStoresRep, StoreWait, UnsavedFile};
 use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::Ordering;
 
 impl Vfs {
     /// The client's status, without what only the caller knows: the process, the mount point, and
@@ -34,9 +35,12 @@ impl Vfs {
     /// connection, the size of the cache, and unsaved and recovered files.
     pub fn usage(&self) -> MountStatusRep {
         let cache = self.content.services.cache.stats();
+        let failure = self.content.services.cache.health().failure.map(|error| error.message);
         let metadata = self.client.metadata.usage();
         MountStatusRep {
             silent_ms: self.silent_ms(),
+            unreachable_stores: self.client.rpc.unreachable_stores(),
+            cache_failure: failure.unwrap_or_default(),
             used_bytes: cache.used_bytes,
             limit_bytes: cache.limit_bytes,
             cache_too_small: self.content.services.cache.is_too_small(),
@@ -56,7 +60,18 @@ impl Vfs {
         let silent_for = || self.client.session.silent_for().as_millis() as u64;
         let is_back =
             self.client.session.live().is_some() && self.client.rpc.is_renewed_since_failure();
-        (self.is_unreachable() && !is_back).then(silent_for)
+        let is_disconnected = self.client.session.is_disconnected.load(Ordering::Relaxed);
+        (is_disconnected || self.is_unreachable() && !is_back).then(silent_for)
+    }
+
+    /// The transfers of file data that wait for file stores.
+    pub fn store_waits(&self) -> Vec<StoreWait> {
+        self.client.rpc.store_waits()
+    }
+
+    /// Probes the file stores that work for the name server. Errors: `Unavailable`.
+    pub async fn probe_stores(&self) -> Result<ProbeStoresRep> {
+        self.client.rpc.probe_stores().await
     }
 
     /// The last known path of an inode, relative to the root of the mount.

@@ -38,6 +38,7 @@ pub fn json((mount, answer): &(Mount, Result<MountStatusRep>)) -> Value {
         "pid": status.pid,
         "server_silent_ms": status.silent_ms,
         "server_refusal": non_empty(&status.refusal),
+        "unreachable_stores": status.unreachable_stores,
         "cache": String::from_utf8_lossy(&status.cache),
         "cache_used_bytes": status.used_bytes,
         "cache_limit_bytes": status.limit_bytes,
@@ -79,6 +80,10 @@ pub fn rows(out: &Output, (mount, answer): &(Mount, Result<MountStatusRep>)) -> 
         Some(ms) => format!("does not answer: last heard {} ago", text::millis(ms)),
     };
     rows.push(row!["server", format!("{}, {state}", mount.source.server)]);
+    if !status.unreachable_stores.is_empty() {
+        let stores = status.unreachable_stores.join(", ");
+        rows.push(row!["stores", format!("no answer from {}", text::safe(stores.as_bytes()))]);
+    }
     let (used, limit) = (text::size(status.used_bytes), text::size(status.limit_bytes));
     let cache = format!("{used} of {limit} in ").into_bytes();
     rows.push(row!["cache", [cache, out.name(&status.cache).into()].concat()]);

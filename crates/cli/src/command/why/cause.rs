@@ -2,7 +2,7 @@
 
 use crate::command::holders::client_of;
 use dfs_paths::text;
-use dfs_proto::v1::{GrantInfo, LockInfo, SessionInfo, WaitingCall};
+use dfs_proto::v1::{GrantInfo, LockInfo, SessionInfo, StoreWait, WaitingCall};
 use std::fmt;
 
 /// The server's state, as far as it can be queried.
@@ -50,12 +50,38 @@ pub enum Cause {
     Lock(Vec<String>),
     /// These clients have not acknowledged an invalidation or a recall.
     Clients(Vec<String>),
+    /// File data is on its way to or from file stores.
+    Stores {
+        /// Their addresses, as far as they are known.
+        stores: Vec<String>,
+        /// Why the last attempt failed; empty if none did.
+        error: String,
+    },
     /// The server or this machine is still processing the call.
     Reply,
 }
 
 /// Operations that may need exclusive access to a file.
 const WRITES: [&str; 4] = ["open", "write", "setattr", "fallocate"];
+
+/// Operations that wait for the data of their file.
+const TRANSFERS: [&str; 6] = ["open", "read", "write", "flush", "release", "fsync"];
+/// Operations that may wait until the data of other files is saved.
+const SAVES: [&str; 7] = ["write", "flush", "fsync", "fsyncdir", "syncfs", "rename", "setattr"];
+
+/// Replaces a cause with the file stores, if a transfer of the mount explains the wait better.
+pub fn or_stores(cause: Cause, call: &WaitingCall, waits: &[StoreWait]) -> Cause {
+    let (op, own) = (call.op.as_str(), waits.iter().find(|wait| wait.ino == call.ino));
+    let failing = || waits.iter().find(|wait| !wait.error.is_empty());
+    let wait = match cause {
+        Cause::Reply => own.or_else(|| failing().filter(|_| SAVES.contains(&op))),
+        Cause::Recovery | Cause::Clients(_) => {
+            own.filter(|wait| !wait.error.is_empty() && TRANSFERS.contains(&op))
+        }
+        _ => None,
+    };
+    wait.map_or(cause, |it| Cause::Stores { stores: it.stores.clone(), error: it.error.clone() })
+}
 
 /// Determines what a call is waiting for.
 pub fn cause(call: &WaitingCall, server_state: &ServerState) -> Cause {
@@ -129,15 +155,17 @@ impl Cause {
             Cause::Lease(_) => "lease",
             Cause::Lock(_) => "lock",
             Cause::Clients(_) => "client",
+            Cause::Stores { .. } => "store",
             Cause::Reply => "answer",
         }
     }
 
-    /// The server or clients that the call is waiting for.
+    /// The server, stores or clients that the call is waiting for.
     pub fn blockers(&self) -> &[String] {
         match self {
             Cause::Unreachable { server, .. } => std::slice::from_ref(server),
             Cause::Lease(names) | Cause::Lock(names) | Cause::Clients(names) => names,
+            Cause::Stores { stores, .. } => stores,
             Cause::Recovery | Cause::Reply => &[],
         }
     }
@@ -160,6 +188,14 @@ impl fmt::Display for Cause {
             Cause::Lease(_) => write!(f, "for {holders} to release its lease"),
             Cause::Lock(_) => write!(f, "for {holders} to unlock it"),
             Cause::Clients(_) => write!(f, "for {holders} to answer the server"),
+            Cause::Stores { stores, error } => {
+                match stores.len() {
+                    0 => f.write_str("for a file store")?,
+                    1 => write!(f, "for the file store {holders}")?,
+                    _ => write!(f, "for the file stores {holders}")?,
+                }
+                if error.is_empty() { Ok(()) } else { write!(f, " (last error: {error})") }
+            }
             Cause::Reply => f.write_str("for a reply from the server, which is reachable"),
         }
     }
@@ -239,6 +275,20 @@ mod tests {
         let silent = ServerState::Unreachable { server: "h:1".into(), ms: Some(12_000) };
         let text = cause(&call("open"), &silent).to_string();
         assert_eq!(text, "for the server h:1, which has not answered for 12 s");
+    }
+
+    #[test]
+    fn call_waits_for_the_stores_of_its_file_or_of_a_save_that_fails() {
+        let wait =
+            |ino, error: &str| StoreWait { ino, stores: vec!["s:1".into()], error: error.into() };
+        let text = |op, cause, wait| or_stores(cause, &call(op), &[wait]).to_string();
+        assert_eq!(text("read", Cause::Reply, wait(7, "")), "for the file store s:1");
+        let failing = "for the file store s:1 (last error: refused)";
+        assert_eq!(text("rename", Cause::Reply, wait(8, "refused")), failing);
+        assert_eq!(text("read", Cause::Recovery, wait(7, "refused")), failing);
+        assert_eq!(text("lookup", Cause::Reply, wait(8, "refused")), Cause::Reply.to_string());
+        let down = Cause::Unreachable { server: "h:1".into(), ms: None };
+        assert_eq!(text("read", down.clone(), wait(7, "refused")), down.to_string());
     }
 
     #[test]

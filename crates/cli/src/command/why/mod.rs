@@ -12,15 +12,19 @@ use dfs_paths::failure::{ErrorReporter, Failure, Result};
 use dfs_paths::mounts::{self, Mount};
 use dfs_paths::output::Output;
 use dfs_paths::text;
-use dfs_proto::v1::{LockHolder, WaitingCall, WaitingRep, WaitingReq};
+use dfs_proto::v1::{HealthCheck, LockHolder, WaitingCall, WaitingRep, WaitingReq};
 use process::Process;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Shorter waits are shown only if the user names that process or file.
 const WAIT_THRESHOLD_MS: u64 = 1000;
+/// The time for the queries about other clients, if the server has reported an obstacle.
+const BLOCKED_QUERY_WAIT: Duration = Duration::from_secs(3);
 
 /// `dfs why`
 #[derive(Debug, Args)]
@@ -45,6 +49,8 @@ struct BlockedCall {
     call: WaitingCall,
     path: Option<PathBuf>,
     cause: Cause,
+    /// The server's failed health checks that may explain the wait.
+    obstacles: Vec<HealthCheck>,
     /// The persistent locks that the call waits for.
     persistent: Vec<LockHolder>,
     /// The names of their users.
@@ -99,12 +105,16 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Ve
         return Vec::new();
     }
     let inos = blocked.iter().map(|(_, call, _)| call.ino).collect();
-    let server_state = query_server(mount, waiting.session, waiting.silent_ms, inos).await;
+    let (server_state, obstacles) =
+        query_server(mount, waiting.session, waiting.silent_ms, inos).await;
     let names = Box::pin(lock_owners(mount, &server_state)).await;
     let with_cause = |(process, call, path)| {
         let cause = cause::cause(&call, &server_state);
+        let cause = cause::or_stores(cause, &call, &waiting.store_waits);
+        let is_server = matches!(cause, Cause::Reply | Cause::Recovery | Cause::Stores { .. });
+        let obstacles = if is_server { obstacles.clone() } else { Vec::new() };
         let persistent = persistent_locks(&call, &cause, &server_state);
-        BlockedCall { cause, persistent, names: names.clone(), process, call, path }
+        BlockedCall { cause, obstacles, persistent, names: names.clone(), process, call, path }
     };
     blocked.into_iter().map(with_cause).collect()
 }
@@ -136,38 +146,47 @@ fn persistent_locks(
     }
 }
 
-/// Queries the server, unless the mount already knows that it is unreachable.
+/// Queries the server, unless the mount already knows that it is unreachable. Also returns the
+/// failed health checks that can block a call.
 async fn query_server(
     mount: &Mount,
     session: u64,
     silent_ms: Option<u64>,
     inos: BTreeSet<u64>,
-) -> ServerState {
+) -> (ServerState, Vec<HealthCheck>) {
     let server = &mount.source.server;
-    let silent = |ms| ServerState::Unreachable { server: server.clone(), ms };
+    let silent = |ms| (ServerState::Unreachable { server: server.clone(), ms }, Vec::new());
     if silent_ms.is_some() {
         return silent(silent_ms);
     }
-    let asked = async {
-        let client = Client::connect(server, "why").await?;
-        let (mut path_api_locks, mut locks) = (Vec::new(), Vec::new());
-        for ino in inos {
-            // An earlier server lists the record locks of all files, and no persistent locks.
-            let blockers = client.admin().all_locks(Some(ino), false).await?;
-            locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
-            let programs = client.admin().lockers(ino).await;
-            path_api_locks.extend(programs.into_iter().map(|program| (ino, program)));
-        }
-        Ok::<_, Failure>(ServerState::Available {
-            session,
-            recovering: client.admin().status().await?.recovering,
-            sessions: client.admin().sessions().await?,
-            grants: client.admin().grants().await?,
-            locks,
-            path_api_locks,
-        })
-    };
-    asked.await.unwrap_or_else(|_| silent(None))
+    let Ok(client) = Client::connect(server, "why").await else { return silent(None) };
+    let obstacles = client.admin().obstacles().await.unwrap_or_default();
+    let state = Box::pin(query_holders(&client, session, inos));
+    if obstacles.is_empty() {
+        return state.await.map_or_else(|_| silent(None), |state| (state, obstacles));
+    }
+    // The obstacle may block these queries too.
+    let state = timeout(BLOCKED_QUERY_WAIT, state).await.ok().and_then(Result::ok);
+    let (recovering, sessions, grants, locks, path_api_locks) = Default::default();
+    let unknown =
+        ServerState::Available { session, recovering, sessions, grants, locks, path_api_locks };
+    (state.unwrap_or(unknown), obstacles)
+}
+
+async fn query_holders(client: &Client, session: u64, inos: BTreeSet<u64>) -> Result<ServerState> {
+    let recovering = client.admin().status().await?.recovering;
+    // Only operators may see other clients. A refusal is not an outage.
+    let (mut path_api_locks, mut locks) = (Vec::new(), Vec::new());
+    for ino in inos {
+        // An earlier server lists the record locks of all files, and no persistent locks.
+        let blockers = client.admin().all_locks(Some(ino), false).await.unwrap_or_default();
+        locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
+        let programs = client.admin().lockers(ino).await;
+        path_api_locks.extend(programs.into_iter().map(|program| (ino, program)));
+    }
+    let sessions = client.admin().sessions().await.unwrap_or_default();
+    let grants = client.admin().grants().await.unwrap_or_default();
+    Ok(ServerState::Available { session, recovering, sessions, grants, locks, path_api_locks })
 }
 
 fn print(blocked: &[BlockedCall], about: &Subject<'_>, table: Table) -> Result<()> {
@@ -204,7 +223,8 @@ impl BlockedCall {
             .persistent
             .iter()
             .map(|lock| format!("; {}", super::locks::describe(lock, &self.names)));
-        format!("{}{}", self.cause, locks.collect::<String>())
+        let checks = self.obstacles.iter().map(|it| format!("; {}: {}", it.name, it.found));
+        format!("{}{}", self.cause, locks.chain(checks).collect::<String>())
     }
 
     fn json(&self) -> Value {
@@ -220,6 +240,7 @@ impl BlockedCall {
             "waits_for": self.cause.kind(),
             "whom": self.cause.blockers(),
             "text": self.text(),
+            "failed_checks": self.obstacles.iter().map(dfs_proto::json::health_check).collect::<Value>(),
             "persistent_locks": locks.collect::<Value>(),
         })
     }
