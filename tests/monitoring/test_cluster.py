@@ -55,7 +55,13 @@ def cluster() -> Iterator[Cluster]:
     with new_deployment() as site:
         site.server("names", "--role=name", "--num-file-servers=2", "--replicas=2")
         for store in STORES:
-            flags = ["--role=store", "--host-group", store, "--name-server", site.addresses["names"]]
+            flags = [
+                "--role=store",
+                "--host-group",
+                store,
+                "--name-server",
+                site.addresses["names"],
+            ]
             site.server(store, *flags)
         until("the cluster is healthy", lambda: site.try_dfs("health").returncode == 0)
         site.mount()
@@ -110,10 +116,13 @@ def test_every_series_of_an_alert_exists(cluster: Cluster) -> None:
 
 
 def test_every_failing_check_has_an_alert(cluster: Cluster, tmp_path: Path) -> None:
-    reported = {check["check"] for check in json.loads(cluster.site.try_dfs("health", "--json").stdout)}
+    reported = {
+        check["check"] for check in json.loads(cluster.site.try_dfs("health", "--json").stdout)
+    }
     exported = re.findall(r'dfs_health_status\{check="(\w+)"', cluster.site.scrape("names"))
-    # The command makes these itself. Apart from `server` and `mount`, they only inform.
-    assert reported - set(exported) <= {"server", "clients", "leases", "locks", "mount"}
+    # The command makes these itself. They only inform, or have one of the series below.
+    local = {"clients", "leases", "locks", "server", "mount", "store-access"}
+    assert reported - set(exported) <= local
     failures = [(f'dfs_health_status{{check="{name}"}}', 2) for name in [*exported, "future"]]
     failures += [('up{job="dfs"}', 0), ("dfs_mount_connected", 0), ("dfs_mount_cache_failed", 1)]
     failures += [("dfs_mount_stores_unreachable", 1), ("dfs_mount_recovered_files", 1)]
