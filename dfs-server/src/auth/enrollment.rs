@@ -1,11 +1,11 @@
 //! Gives a data directory its credentials: a new CA, or those of a cluster that it joins.
 
 use super::authority::{self, CertificateAuthority};
-use super::{Members, channel, failover};
+use super::{Members, channel, conversion, failover};
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
-use dfs_core::Result;
 use dfs_core::source::ZOOKEEPER;
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::v1::{CertificateRep, JoinReq};
 use dfs_tls::{Connector, Identity, IdentityDir, Invitation, Key, Pin, SERVER_NAME, digest};
@@ -52,6 +52,12 @@ fn create_security(data: &DataDir, fill: impl FnOnce(&Path) -> Result<()>) -> Re
     disk::sync_directory(data.path())
 }
 
+/// Whether a `security` directory holds the identity of a file store.
+pub(super) fn is_store(directory: &Path) -> bool {
+    !directory.join(authority::KEY).exists()
+        && IdentityDir::new(directory.into()).find().is_ok_and(|identity| identity.is_some())
+}
+
 /// What a directory is, if it has already used this invitation or is a name server of its cluster.
 pub(crate) fn joined(data: &Path, invitation: &Invitation) -> Option<Joined> {
     let directory = data.join(datadir::SECURITY);
@@ -66,18 +72,29 @@ pub(crate) fn joined(data: &Path, invitation: &Invitation) -> Option<Joined> {
     Some(Joined { is_name_server: false, oracle: oracle_in(&identity.servers) })
 }
 
-/// Joins a cluster as what the invitation is for, and also returns the member's name. Must not be
-/// called inside a runtime.
+/// Joins a cluster as what the invitation is for, and also returns the member's name. A former
+/// single server can only become a file store. Must not be called inside a runtime.
 pub(crate) fn join(data: &Path, invitation: &Invitation) -> Result<(Joined, String)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| disk::failed("start", &e))?;
     let data = DataDir::open(data)?;
     let (directory, place) = (data.security(), IdentityDir::new(data.security()));
-    if directory.join(authority::KEY).exists() {
+    let converts = conversion::is_candidate(data.path());
+    if converts {
+        if conversion::prepare(&data)? != invitation.pin {
+            fail!(Invalid, "{}", conversion::other_authority(data.path(), &invitation.server));
+        }
+    } else if directory.join(authority::KEY).exists() {
         fail!(Exists, "{} belongs to a name server: use another directory", data.path().display());
     }
     let key = place.key()?;
-    let reply = runtime.block_on(Box::pin(redeem(invitation, &key)))?;
+    let reply = match runtime.block_on(Box::pin(redeem(invitation, &key, !converts))) {
+        Err(FsError { code: Code::NotPermitted, message }) if converts => {
+            let path = data.path().display();
+            fail!(NotPermitted, "{path} holds file data and needs `invite --store`: {message}");
+        }
+        reply => reply?,
+    };
     let (name, oracle) = (reply.name, oracle_in(&reply.servers));
     let is_name_server = !reply.authority_key.is_empty();
     if is_name_server {
@@ -96,15 +113,18 @@ pub(crate) fn join(data: &Path, invitation: &Invitation) -> Result<(Joined, Stri
         // Next to the key, so that it appears with the identity.
         let used = digest(&invitation.secret.0);
         datadir::replace(&directory.with_extension("new"), INVITATION, &used)?;
+        if converts {
+            conversion::set_aside(&data)?;
+        }
         place.put(&Identity { servers: reply.servers, ..identity })?;
         data.set_secured()?;
     }
     Ok((Joined { is_name_server, oracle }, name))
 }
 
-async fn redeem(invitation: &Invitation, key: &Key) -> Result<CertificateRep> {
+async fn redeem(invitation: &Invitation, key: &Key, server: bool) -> Result<CertificateRep> {
     let (secret, request) = (invitation.secret.0.to_vec().into(), key.request()?.into());
-    let request = JoinReq { secret, request, store: true, server: true };
+    let request = JoinReq { secret, request, store: true, server };
     answer(ANSWER, channel::invited(invitation).await?.join(request)).await
 }
 

@@ -75,7 +75,7 @@ impl Cluster {
         match name {
             "advertise" => self.advertise = Some(advertise(value)?),
             "role" => self.role = role(value)?,
-            "name-server" => self.names = value.split(',').map(str::to_owned).collect(),
+            "name-server" => self.names = name_servers(value)?,
             "oracle" => self.oracle = Some(oracle(value)?),
             "metadata" => self.metadata = Some(value.to_owned()),
             "num-file-servers" => self.plan.stores = count()?,
@@ -144,6 +144,10 @@ fn addresses(list: &str) -> Result<Vec<String>, String> {
 
 pub fn stores(list: &str) -> Result<Vec<String>, String> {
     addresses(list).map_err(|why| format!("--from-stores '{list}' {why}"))
+}
+
+fn name_servers(list: &str) -> Result<Vec<String>, String> {
+    addresses(list).map_err(|why| format!("--name-server '{list}' {why}"))
 }
 
 fn advertise(value: &str) -> Result<(String, Option<u16>), String> {
@@ -219,6 +223,7 @@ fn cluster_options_are_validated() {
     for (text, bytes) in [("4194304", 4 << 20), ("8m", 8 << 20), ("1GB", 1 << 30)] {
         assert_eq!(read(&format!("stripe-unit {text}")).unwrap().plan.stripes.unit, bytes);
     }
+    assert_eq!(read("role store name-server a,b:1").unwrap().names, ["a:7440", "b:1"]);
     let told = read("role store oracle zookeeper://z,y:1/p/").unwrap();
     assert_eq!(told.oracle.as_deref(), Some("z:2181,y:1/p"));
     for (text, why) in [
@@ -226,6 +231,8 @@ fn cluster_options_are_validated() {
         ("advertise a,b", "more than one host"),
         ("advertise a/b", "is not HOST[:PORT]"),
         ("advertise a:0", "wrong port"),
+        ("role store name-server a:x", "--name-server 'a:x'"),
+        ("role store name-server zookeeper://z", "is not HOST[:PORT]"),
         ("role both", "all, name or store"),
         ("replicas 0", "a number from 1 to 10000"),
         ("rebalance-rate 32", "at least 64K"),

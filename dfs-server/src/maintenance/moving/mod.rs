@@ -46,6 +46,10 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
             mark(&source, source.epoch()?, seq, HOME, false)?;
         }
         target.import(&source)?;
+    } else if was_moved && there.cookie_key == found.cookie_key && !is_moved(&target)? {
+        let text = "the metadata is in this database already; nothing was changed\n\
+                    hint: continue with `dfs-server --role name --metadata`";
+        return Err(FsError::new(Code::NotEmpty, text));
     } else if !is_copied {
         let text = format!(
             "cannot move file system {}: the database already holds file system {}; nothing was \

@@ -28,7 +28,8 @@ fn round_trip_keeps_id_position_and_rows_and_retires_each_source() {
     to_database(&old, &url).unwrap();
     assert_eq!(sql(&url, "SELECT epoch || ' ' || seq FROM leader"), "3 40");
     assert!(check_not_moved(&open(&old)).unwrap_err().message.contains("--reactivate"));
-    assert_eq!(to_database(&old, &url).unwrap_err().code, Code::NotEmpty);
+    let repeated = to_database(&old, &url).unwrap_err();
+    assert!(repeated.code == Code::NotEmpty && repeated.message.contains("continue with"));
     let running = PostgresStore::open(&url).unwrap();
     check_not_moved(&running).unwrap();
     assert_eq!(from_database(&url, &new).unwrap_err().code, Code::Busy);

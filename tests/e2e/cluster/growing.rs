@@ -1,0 +1,132 @@
+//! A single server with authentication becomes a file store. `tests/manual` has the whole growth.
+
+use super::services::{STEP, content, until_metric};
+use super::{LIMIT, postgresql};
+use dfs_tests::secured::administer;
+use dfs_tests::server::{Server, ServerBuilder, free_address};
+use dfs_tests::world::{self, World};
+use dfs_tests::{programs, shell, wait};
+use std::fs;
+use std::process::Command;
+
+/// Runs `dfs` with the login from before the growth.
+fn dfs(w: &World, line: &str) {
+    let mut command = Command::new(programs::ours("dfs"));
+    command.args(line.split(' ')).env("DFS_IDENTITIES", w.dir().join("login")).current_dir(w.dir());
+    let output = shell::output_within(STEP, command);
+    assert!(output.status.success(), "{line}: {}", shell::describe(&output));
+}
+
+/// Runs `dfs-server` on the old directory, and returns the errors if it fails.
+fn on_old(w: &World, args: &[&str]) -> Option<String> {
+    let mut command = Command::new(programs::ours("dfs-server"));
+    command.args(args).arg("--data").arg(w.dir().join("old"));
+    let output = shell::output_within(STEP, command);
+    (!output.status.success()).then(|| String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+fn assert_refused(w: &World, args: &[&str], reason: &str) {
+    let errors = on_old(w, args).unwrap_or_default();
+    assert!(errors.contains(reason), "{args:?}: {errors}");
+}
+
+fn old_server(w: &World) -> ServerBuilder<'_> {
+    w.server_builder().data(&w.dir().join("old"))
+}
+
+/// Returns a stopped server with a file and a client, whose CA was copied to `names`.
+fn single_server(w: &World) -> Server {
+    let old = old_server(w).arg("--secure").start();
+    dfs(w, &format!("login {}", administer(old.data(), "invite client --root")));
+    fs::write(w.dir().join("file"), content(1)).unwrap();
+    dfs(w, &format!("put file /file --server {}", old.source()));
+    assert!(old.stop().success());
+    shell::script(STEP, w.dir(), "mkdir names; cp -a old/security names/");
+    old
+}
+
+fn name_server(w: &World, old: &Server, database: &str) -> Server {
+    let builder = w.server_builder().data(&w.dir().join("names")).at(old.address());
+    builder.args(["--role=name", "--metadata", database]).start()
+}
+
+fn assert_readable(w: &World, server: &Server) {
+    dfs(w, &format!("get /file copy --server {}", server.source()));
+    assert!(fs::read(w.dir().join("copy")).unwrap() == content(1));
+    fs::remove_file(w.dir().join("copy")).unwrap();
+}
+
+fn until_logged(w: &World, name: &str, text: &str) {
+    let log = w.dir().join(name).with_extension("log");
+    wait::until_true(STEP, text, || fs::read_to_string(&log).is_ok_and(|log| log.contains(text)));
+}
+
+#[test]
+fn regression_server_with_a_ca_becomes_a_store_and_a_server_again() {
+    world::run(LIMIT, |w| {
+        let (postgresql, old) = (postgresql::Server::start(), single_server(w));
+        let (database, leader) = (postgresql.database(), format!("--name-server={}", old.source()));
+        assert_refused(w, &["--role=store", &leader], "still holds the metadata");
+        assert_eq!(on_old(w, &["metadata", "--to", &database]), None);
+
+        let store = old_server(w).args(["--role=store", &leader]).spawn();
+        until_logged(w, "old", &format!("name server {}", old.source()));
+        store.kill();
+        store.start();
+        let names = name_server(w, &old, &database);
+        until_metric(&store, "dfs_filestore_registered 1");
+        assert_readable(w, &names);
+        store.kill_and_restart();
+        until_metric(&store, "dfs_filestore_registered 1");
+        assert_eq!(administer(names.data(), "clients").matches("file store").count(), 1);
+        assert_refused(w, &["revoke", "client"], "belongs to a file store");
+
+        assert!(store.stop().success() && names.stop().success());
+        let mut undo = Command::new(programs::ours("dfs-server"));
+        undo.args(["metadata", "--reactivate"]).arg(old.data());
+        assert!(shell::output_within(STEP, undo).status.success());
+        old.start();
+        assert_readable(w, &old);
+    });
+}
+
+#[test]
+fn regression_server_with_a_ca_joins_only_its_own_cluster_as_a_store() {
+    world::run(LIMIT, |w| {
+        let (postgresql, old) = (postgresql::Server::start(), single_server(w));
+        let database = postgresql.database();
+        assert_eq!(on_old(w, &["metadata", "--to", &database]), None);
+        let names = name_server(w, &old, &database);
+        let other = w.dir().join("other");
+        administer(&other, "secure");
+        let foreign = format!("invite old --store --address {}", free_address());
+        assert_refused(w, &["join", &administer(&other, &foreign)], "has another CA");
+        for kind in ["--name-server", "--host"] {
+            let invitation = administer(names.data(), &format!("invite old {kind}"));
+            assert_refused(w, &["--join", &invitation], "needs `invite --store`");
+        }
+        assert!(old.data().join("security/authority.key").exists());
+
+        let invitation = administer(names.data(), "invite old --store");
+        let store = old_server(w).args(["--join", &invitation]).start();
+        until_metric(&store, "dfs_filestore_registered 1");
+        assert!(!old.data().join("security/authority.key").exists());
+        assert!(store.stop().success() && names.stop().success());
+        // Neither needs the name server or a new invitation.
+        assert_eq!(on_old(w, &["join", &invitation]), None);
+        store.start();
+        names.start();
+        until_metric(&store, "dfs_filestore_registered 1");
+        assert_readable(w, &names);
+    });
+}
+
+#[test]
+fn regression_store_logs_the_name_server_that_it_cannot_reach() {
+    world::run(LIMIT, |w| {
+        let absent = free_address().to_string();
+        let builder = w.server_builder().data(&w.dir().join("store"));
+        let _store = builder.args(["--role=store", "--name-server", &absent, "--log=warn"]).start();
+        until_logged(w, "store", &absent);
+    });
+}
