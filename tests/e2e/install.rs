@@ -357,6 +357,7 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
             "/usr/local/lib/systemd/system/dfs-backup.service",
             "/usr/local/lib/systemd/system/dfs-backup.timer",
             "/usr/local/lib/systemd/system/dfs-mount@.service",
+            "/usr/local/lib/systemd/system/dfs-server@.service",
             "/usr/local/lib/systemd/user/dfs-sync@.service",
             "/usr/local/share/dfs/alerts.yml",
             "/usr/local/share/dfs/dashboard.json",
@@ -366,6 +367,10 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
         }
         for file in ["man/man1/dfs.1", "man/man8/mount.dfs.8", "bash-completion/completions/dfs"] {
             assert!(Path::new("/usr/local/share").join(file).is_file(), "{file}: {message}");
+        }
+        let template = std::fs::read_to_string(files[10]).unwrap();
+        for line in ["--data /var/lib/dfs-%i $DFS", "StateDirectory=dfs-%i\n", "dfs-server-%i\n"] {
+            assert!(template.contains(line), "{line}: {template}");
         }
         let verify = "! command -v systemd-analyze || systemd-analyze verify --man=no";
         let units = files[6..9].join(" ");
