@@ -20,11 +20,13 @@ HERE = Path(__file__).resolve().parent
 # The location of `Network.shared` on every machine.
 SHARED = Path("/run/manual")
 ROUTER = "192.0.2.254"
-NAMES = ["server", "laptop", "desktop", "spare", "store1", "store2"]
+NAMES = ["server", "laptop", "desktop", "spare", "store1", "store2", "names2", "db"]
+# Further names of a machine.
+ALIASES = {"db": " zk1 zk2 zk3"}
 ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(NAMES, 1)}
 STEP_SECONDS = 180
 POLL_SECONDS = 0.02
-READY_LINE = "dfs-server ready"
+READY_LINES = ["dfs-server ready", "dfs-server stands by"]
 # The variables that a machine inherits. Those of the test run, such as `DFS_*`, are left out.
 INHERITED = ["HOME", "CARGO_HOME", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN"]
 
@@ -130,7 +132,7 @@ class Machine:
 
         def has_returned() -> bool:
             assert shell.poll() is None, f"the shell has exited: {command}\n{text()}"
-            return bool(status.read_text()) or READY_LINE in text()
+            return bool(status.read_text()) or any(line in text() for line in READY_LINES)
 
         wait_until(has_returned, lambda: f"{command}\n{text()}")
         print(f"{self.name}# {command}   [{time.monotonic() - started:.1f} s]\n{text()}", end="")
@@ -195,7 +197,7 @@ class Network:
     def __init__(self, directory: Path, shared: Path) -> None:
         self.directory, self.shared = directory, shared
         self.machines: list[Machine] = []
-        hosts = "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
+        hosts = "".join(f"{ip} {name}{ALIASES.get(name, '')}\n" for name, ip in ADDRESSES.items())
         (shared / "hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
         self.router = Namespaces(["sh", "-c", "echo booted; read -r _"])
         self.router.configure("echo 1 >/proc/sys/net/ipv4/ip_forward")
