@@ -54,15 +54,7 @@ impl Connector {
     }
 
     fn named(identity: &Identity, name: &str) -> Result<Connector> {
-        // A bundle may contain certificates that cannot be used.
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(identity.other_authorities.iter().cloned());
-        if let Err(error) = roots.add(identity.authority.clone())
-            && roots.is_empty()
-        {
-            return Err(failed(error));
-        }
-        let config = builder()?.with_root_certificates(roots);
+        let config = builder()?.with_root_certificates(roots_of(identity)?);
         let mut chain = vec![identity.certificate.clone()];
         chain.extend_from_slice(&identity.intermediates);
         let key = PrivateKeyDer::Pkcs8(identity.key.der().clone_key());
@@ -86,9 +78,14 @@ impl Connector {
     /// Connects without verifying the server. The caller must authenticate it by other means, tied
     /// to the connection with [`binding`].
     pub fn unverified() -> Result<Connector> {
+        Connector::anonymous(SERVER_NAME)
+    }
+
+    /// Requests the certificate for `name` without verifying it, and presents none.
+    pub(crate) fn anonymous(name: &str) -> Result<Connector> {
         let config =
             builder()?.dangerous().with_custom_certificate_verifier(Arc::new(PinVerifier(None)));
-        Connector::new(config.with_no_client_auth(), SERVER_NAME)
+        Connector::new(config.with_no_client_auth(), name)
     }
 
     fn new(mut config: ClientConfig, name: &str) -> Result<Connector> {
@@ -117,6 +114,30 @@ fn roots(authority: &CertificateDer<'_>) -> Result<RootCertStore, rustls::Error>
     let mut roots = RootCertStore::empty();
     roots.add(authority.clone().into_owned())?;
     Ok(roots)
+}
+
+/// The CAs that an identity trusts.
+fn roots_of(identity: &Identity) -> Result<RootCertStore> {
+    // A bundle may contain certificates that cannot be used.
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(identity.other_authorities.iter().cloned());
+    match roots.add(identity.authority.clone()) {
+        Err(error) if roots.is_empty() => Err(failed(error)),
+        _ => Ok(roots),
+    }
+}
+
+/// Whether [`Connector::of`] would accept a server with this certificate chain.
+pub(crate) fn trusts(identity: &Identity, chain: &[CertificateDer<'_>]) -> bool {
+    let verify = || {
+        let (certificate, intermediates) = chain.split_first()?;
+        let name = ServerName::try_from(identity.name.as_str()).ok()?;
+        let roots = roots_of(identity).ok()?.into();
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(roots, provider()).build().ok()?;
+        verifier.verify_server_cert(certificate, intermediates, &name, &[], UnixTime::now()).ok()
+    };
+    verify().is_some()
 }
 
 fn failed(error: impl Display) -> FsError {

@@ -1,4 +1,5 @@
-//! Stored client identities, one per server.
+//! Stored client identities. Each belongs to the file system of its CA, and is stored under the
+//! address of its login.
 //!
 //! ```text
 //! .lock                      held while an identity is modified
@@ -9,18 +10,23 @@
 //! HOST:PORT/client.key       the private key (PKCS #8, DER)
 //! HOST:PORT/client.crt       its certificate (X.509, DER); replaced on renewal
 //! HOST:PORT/servers          the other addresses of a cluster with failover, one per line
+//! HOST:PORT/aliases          further addresses at which a server has proved the CA, one per line
+//! ca-FINGERPRINT/            an identity whose address a login to another file system has taken
 //! HOST:PORT.new/             an incomplete identity; its key is reused if a reply was lost
 //! ```
 
-use crate::{Key, SERVER_NAME, pem};
+use crate::disk::{failed, remove, sync, write};
+use crate::{Key, Pin, SERVER_NAME, pem};
 use dfs_core::{Code, FsError, Result, source};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustls::pki_types::CertificateDer;
+use std::cmp::Reverse;
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const NAME: &str = "name";
@@ -30,6 +36,7 @@ const INTERMEDIATES: &str = "chain.pem";
 const KEY: &str = "client.key";
 const CERTIFICATE: &str = "client.crt";
 const SERVERS: &str = "servers";
+const ALIASES: &str = "aliases";
 const LOCK: &str = ".lock";
 /// The suffix of an incomplete file or directory.
 const NEW: &str = ".new";
@@ -37,6 +44,9 @@ const NEW: &str = ".new";
 const SYSTEM_DIR: &str = "/etc/dfs/identities";
 /// Selects a directory that replaces both the user's and the system-wide one.
 const VARIABLE: &str = "DFS_IDENTITIES";
+
+/// The aliases that this process could not write, with the directories of their identities.
+static UNSAVED_ALIASES: Mutex<Vec<(String, PathBuf)>> = Mutex::new(Vec::new());
 
 /// A client's credentials for one server.
 #[derive(Debug)]
@@ -92,6 +102,15 @@ impl Identity {
     pub fn is_due(&self, now: SystemTime) -> Result<bool> {
         let (begin, helper) = self.lifetime()?;
         Ok(self.name == SERVER_NAME && seconds(now) > begin + (helper - begin) / 3)
+    }
+
+    /// Whether both certificates were issued by one CA to one member.
+    fn is_same_member(&self, other: &Identity) -> bool {
+        let subject = |identity: &Identity| {
+            let (_, parsed) = x509_parser::parse_x509_certificate(&identity.certificate).ok()?;
+            Some(parsed.subject().as_raw().to_vec())
+        };
+        self.authority == other.authority && subject(self) == subject(other)
     }
 
     /// The validity period, in Unix seconds.
@@ -177,6 +196,19 @@ impl Identities {
         names.filter(is_host).filter(is_server).map(with_others).collect()
     }
 
+    /// All readable identities with their directories, in order of preference: unexpired ones, the
+    /// user's own, the latest login.
+    pub fn all(&self) -> Vec<(PathBuf, Identity)> {
+        let dirs = self.user.iter().chain(&self.system).flat_map(|dir| complete_in(dir));
+        let mut all = Vec::from_iter(dirs.filter_map(|dir| Some((dir.clone(), read(&dir).ok()??))));
+        all.sort_by_cached_key(|(dir, identity)| {
+            let is_expired = identity.is_expired(SystemTime::now()).unwrap_or(true);
+            let logged_in = dir.join(KEY).metadata().and_then(|key| key.modified()).ok();
+            (is_expired, dir.parent() != self.user.as_deref(), Reverse(logged_in))
+        });
+        all
+    }
+
     /// Locks the user's directory for modification, creating it if needed. Blocks until the lock is
     /// free.
     pub fn change(&self) -> Result<IdentitiesLock> {
@@ -216,17 +248,59 @@ fn directory_for(dir: &Path, server: &str) -> Result<PathBuf> {
     if exact.exists() {
         return Ok(exact);
     }
-    let server = source::parse(server).map(|source| source.server).unwrap_or_default();
+    // A list of name servers may include the address of a login.
+    let own_name = |dir: &Path| Vec::from_iter(dir.file_name().map(|it| it.display().to_string()));
+    let sources: [fn(&Path) -> Vec<String>; 3] = [servers_in, own_name, aliases_in];
+    Ok(sources.into_iter().find_map(|it| directory_listing(dir, server, it)).unwrap_or(exact))
+}
+
+/// The directory in `dir` whose `addresses` include a server, or one of its hosts.
+fn directory_listing(
+    dir: &Path,
+    server: &str,
+    addresses: fn(&Path) -> Vec<String>,
+) -> Option<PathBuf> {
+    let server = canonical(server);
     let is_wanted = |known: &String| *known == server || server.split(',').any(|one| one == known);
-    let others = dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    let complete = others.filter(|other| !other.to_string_lossy().ends_with(NEW));
-    Ok(complete.filter(|other| servers_in(other).iter().any(is_wanted)).min().unwrap_or(exact))
+    complete_in(dir).filter(|other| addresses(other).iter().any(is_wanted)).min()
+}
+
+fn canonical(server: &str) -> String {
+    source::parse(server).map(|source| source.server).unwrap_or_default()
+}
+
+/// The entries of `dir`, except incomplete identities.
+fn complete_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.filter(|path| !path.to_string_lossy().ends_with(NEW))
 }
 
 /// The addresses of the cluster that the identity in a directory is for.
 fn servers_in(dir: &Path) -> Vec<String> {
-    let text = fs::read_to_string(dir.join(SERVERS)).unwrap_or_default();
-    text.split_whitespace().map(str::to_owned).collect()
+    words_in(&dir.join(SERVERS))
+}
+
+fn aliases_in(dir: &Path) -> Vec<String> {
+    let unsaved = UNSAVED_ALIASES.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let unsaved = unsaved.into_iter().filter(|(_, of)| of == dir).map(|(alias, _)| alias);
+    words_in(&dir.join(ALIASES)).into_iter().chain(unsaved).collect()
+}
+
+fn words_in(file: &Path) -> Vec<String> {
+    fs::read_to_string(file).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
+}
+
+/// Binds an address to the identity in `dir`; only for this process if `dir` is not writable. An
+/// append needs no lock, whose holder may be waiting for a server.
+pub(crate) fn add_alias(dir: &Path, server: &str) {
+    let alias = canonical(server);
+    if aliases_in(dir).contains(&alias) {
+        return;
+    }
+    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(dir.join(ALIASES));
+    if file.and_then(|mut file| file.write_all(format!("{alias}\n").as_bytes())).is_err() {
+        UNSAVED_ALIASES.lock().unwrap_or_else(PoisonError::into_inner).push((alias, dir.into()));
+    }
 }
 
 /// An exclusive lock on an identity directory.
@@ -239,30 +313,70 @@ pub struct IdentitiesLock {
 impl IdentitiesLock {
     /// The location of the identity for a server.
     pub fn place(&self, server: &str) -> Result<IdentityDir> {
-        Ok(IdentityDir(directory_for(&self.dir, server)?, self.dir.join(name_of(server)?)))
+        Ok(IdentityDir {
+            found: directory_for(&self.dir, server)?,
+            named: self.dir.join(name_of(server)?),
+            is_listed: directory_listing(&self.dir, server, servers_in).is_some(),
+            keeps_other_file_system: true,
+        })
+    }
+
+    /// The other logins of the member of `identity`, with their addresses.
+    pub fn other_logins(&self, identity: &Identity) -> Vec<(String, Identity)> {
+        let others = Identities::at(self.dir.clone()).all().into_iter().filter(|(_, other)| {
+            other.is_same_member(identity) && other.certificate != identity.certificate
+        });
+        others.filter_map(|(dir, other)| Some((dir.file_name()?.to_str()?.into(), other))).collect()
+    }
+
+    /// Removes the login at the address `old`, and binds its addresses to the login for `server`.
+    pub fn supersede(&self, old: &str, server: &str) -> Result<()> {
+        let (from, to) = (self.dir.join(old), directory_for(&self.dir, server)?);
+        for address in [vec![old.to_owned()], servers_in(&from), aliases_in(&from)].concat() {
+            add_alias(&to, &address);
+        }
+        // The rename removes all files atomically.
+        let removed = self.dir.join(format!("removed{NEW}"));
+        remove(&removed)?;
+        fs::rename(&from, &removed).map_err(|e| failed("remove", &from, &e))?;
+        remove(&removed)
     }
 }
 
-/// The directory of one identity, and the one that is named after the requested address. Modify it
-/// only with exclusive access.
+/// The directory of one identity. Modify it only with exclusive access.
 #[derive(Debug)]
-pub struct IdentityDir(PathBuf, PathBuf);
+pub struct IdentityDir {
+    /// The identity that is in use for the requested address.
+    found: PathBuf,
+    /// The directory that is named after that address.
+    named: PathBuf,
+    /// Whether a cluster has listed the address. An alias may be that of a restored copy, where a
+    /// login must not replace the original one.
+    is_listed: bool,
+    /// Whether a replaced identity of another CA is kept, for when its file system has moved.
+    keeps_other_file_system: bool,
+}
 
 impl IdentityDir {
     /// An identity at an arbitrary path.
     pub fn new(dir: PathBuf) -> IdentityDir {
-        IdentityDir(dir.clone(), dir)
+        IdentityDir {
+            found: dir.clone(),
+            named: dir,
+            is_listed: false,
+            keeps_other_file_system: false,
+        }
     }
 
     fn staging_dir(&self) -> PathBuf {
-        let mut path = self.0.clone().into_os_string();
+        let mut path = self.found.clone().into_os_string();
         path.push(NEW);
         path.into()
     }
 
     /// Reads the identity, if there is one.
     pub fn find(&self) -> Result<Option<Identity>> {
-        read(&self.0)
+        read(&self.found)
     }
 
     /// A key for a login. The key of an unfinished login is reused.
@@ -274,9 +388,7 @@ impl IdentityDir {
         }) {
             return Ok(key);
         }
-        if new.exists() {
-            fs::remove_dir_all(&new).map_err(|e| failed("remove", &new, &e))?;
-        }
+        remove(&new)?;
         DirBuilder::new().mode(0o700).create(&new).map_err(|e| failed("create", &new, &e))?;
         let key = Key::generate()?;
         write(&new.join(KEY), key.der().secret_pkcs8_der())?;
@@ -286,9 +398,14 @@ impl IdentityDir {
     /// Replaces the identity atomically.
     pub fn put(&self, identity: &Identity) -> Result<()> {
         // An address that one cluster has listed may belong to another one.
-        let is_same_cluster = !identity.servers.is_empty()
-            && fs::read(self.0.join(AUTHORITY)).is_ok_and(|known| known == *identity.authority);
-        let (dir, new) = (if is_same_cluster { &self.0 } else { &self.1 }, self.staging_dir());
+        let authority_in =
+            |dir: &Path| fs::read(dir.join(AUTHORITY)).ok().map(CertificateDer::from);
+        let is_same_cluster = self.is_listed
+            && !identity.servers.is_empty()
+            && authority_in(&self.found).is_some_and(|known| known == identity.authority);
+        let dir = if is_same_cluster { &self.found } else { &self.named };
+        let other_authority = authority_in(dir).filter(|known| *known != identity.authority);
+        let new = self.staging_dir();
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&new);
         made.map_err(|e| failed("create", &new, &e))?;
         write(&new.join(NAME), identity.name.as_bytes())?;
@@ -308,24 +425,39 @@ impl IdentityDir {
         if !identity.servers.is_empty() || new.join(SERVERS).exists() {
             write(&new.join(SERVERS), identity.servers.join("\n").as_bytes())?;
         }
+        let aliases = if other_authority.is_none() { aliases_in(dir) } else { Vec::new() };
+        if !aliases.is_empty() || new.join(ALIASES).exists() {
+            write(&new.join(ALIASES), (aliases.join("\n") + "\n").as_bytes())?;
+        }
         let there = dir.exists();
         let flags = if there { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
         let placed = renameat_with(CWD, &new, CWD, dir, flags);
         placed.map_err(|e| failed("create", dir, &e.into()))?;
-        if there {
-            fs::remove_dir_all(&new).map_err(|e| failed("remove", &new, &e))?;
+        match other_authority.filter(|_| self.keeps_other_file_system) {
+            Some(other) => keep_without_addresses(&new, Pin::of(&other))?,
+            None => remove(&new)?,
         }
         sync(dir.parent().unwrap_or(dir))
     }
 
     /// Stores a newer certificate for the same key.
     pub fn renew(&self, certificate: &CertificateDer<'_>) -> Result<()> {
-        let dir = &self.0;
+        let dir = &self.found;
         let (path, new) = (dir.join(CERTIFICATE), dir.join(format!("{CERTIFICATE}{NEW}")));
         write(&new, certificate)?;
         fs::rename(&new, &path).map_err(|e| failed("write", &path, &e))?;
         sync(dir)
     }
+}
+
+/// Stores a replaced identity under the fingerprint of its CA.
+fn keep_without_addresses(dir: &Path, authority: Pin) -> Result<()> {
+    for list in [SERVERS, ALIASES] {
+        write(&dir.join(list), b"")?;
+    }
+    let kept = dir.with_file_name(format!("ca-{authority}"));
+    remove(&kept)?;
+    fs::rename(dir, &kept).map_err(|e| failed("create", &kept, &e))
 }
 
 /// Reads the identity in a directory.
@@ -348,30 +480,4 @@ fn read(dir: &Path) -> Result<Option<Identity>> {
     let authority = file(AUTHORITY)?.into();
     let identity = Identity::new(&name, authority, certificate, key);
     Ok(Some(Identity { intermediates, other_authorities, servers: servers_in(dir), ..identity }))
-}
-
-/// Writes and syncs a file with mode 0600.
-fn write(path: &Path, bytes: &[u8]) -> Result<()> {
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);
-    let written = file.and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    written.map_err(|e| failed("write", path, &e))
-}
-
-fn sync(dir: &Path) -> Result<()> {
-    let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|e| failed("write", dir, &e))
-}
-
-fn failed(what: &str, path: &Path, error: &io::Error) -> FsError {
-    let code = match error.kind() {
-        io::ErrorKind::NotFound => Code::NotFound,
-        io::ErrorKind::PermissionDenied => Code::AccessDenied,
-        io::ErrorKind::StorageFull => Code::NoSpace,
-        _ => Code::Io,
-    };
-    FsError::new(code, format!("{what} {}: {error}", path.display()))
 }

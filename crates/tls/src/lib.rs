@@ -6,6 +6,7 @@
 
 mod compat;
 mod connect;
+mod disk;
 mod files;
 mod identity;
 mod invitation;
@@ -14,6 +15,7 @@ pub mod owner;
 pub mod pem;
 pub mod pem_file;
 mod pin;
+mod recognition;
 mod seal;
 mod ticket;
 #[doc(hidden)]
@@ -27,6 +29,7 @@ pub use identity::{Identities, IdentitiesLock, Identity, IdentityDir};
 pub use invitation::{Invitation, Secret};
 pub use key::Key;
 pub use pin::{Pin, digest};
+pub use recognition::recognize;
 pub use seal::{Seal, opened};
 pub use ticket::{Ticket, TicketOwner, VerifiedTicket};
 

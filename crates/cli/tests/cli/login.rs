@@ -34,6 +34,15 @@ impl SecuredServer {
         SecuredServer { world: World { base_dir, server }, address }
     }
 
+    /// Stops the server, and starts it at a new address. Returns the old address.
+    fn relocate(&mut self) -> String {
+        self.world.server.kill().unwrap();
+        self.world.server.wait().unwrap();
+        let address = dfs_fixtures::free_address().to_string();
+        self.world.server = serve_at(&self.world.base_dir, &address, "");
+        std::mem::replace(&mut self.address, address)
+    }
+
     /// Creates an invitation code.
     fn invite(&self, invitee: &str) -> String {
         administer(&self.base_dir, &format!("invite {invitee}")).trim().to_owned()
@@ -117,6 +126,41 @@ fn login_grants_access_until_revoked() {
     administer(&server.base_dir, "revoke laptop-2");
     until("access is denied", || laptop.output_of("ls").stderr.contains("`dfs login INVITATION`"));
     assert!(laptop.fails("ls").contains("the access of 'laptop-2' was revoked"));
+}
+
+#[test]
+fn login_follows_its_file_system_to_other_addresses() {
+    let (mut server, other) = (SecuredServer::new(), SecuredServer::new());
+    server.invited("laptop", "--root").ok("mkdir here");
+    let old = server.relocate();
+    let (laptop, new) = (server.user("laptop"), &server.address);
+    let output = laptop.fails(&format!("ls --server {}", other.address));
+    assert!(output.contains("`dfs login INVITATION`"), "{output}");
+    laptop.ok(&format!("login {}", other.invite("laptop --root")));
+    let by_name = new.replace("127.0.0.1", "localhost");
+    for address in [format!("{old},{by_name}"), by_name.clone(), new.clone()] {
+        assert_eq!(laptop.ok(&format!("ls --server {address}")), "here\n");
+    }
+    assert_eq!(laptop.ok(&format!("ls --server {}", other.address)), "");
+
+    // A server without authentication works, but not at an address of a login.
+    let (base_dir, free) = (World::without_server().base_dir, dfs_fixtures::free_address());
+    let _open = World { server: serve_at(&base_dir, &free.to_string(), ""), base_dir };
+    laptop.ok(&format!("ls --server {free}"));
+    let (base_dir, left) = (World::without_server().base_dir, server.relocate());
+    let _open = World { server: serve_at(&base_dir, &left, ""), base_dir };
+    let output = server.user("laptop").fails(&format!("ls --server {left}"));
+    assert!(output.contains("not the server that invited you"), "{output}");
+}
+
+#[test]
+fn new_login_of_a_revoked_member_replaces_the_one_at_another_address() {
+    let server = SecuredServer::new();
+    let laptop = server.invited("laptop", "--root");
+    administer(&server.base_dir, "revoke laptop");
+    let by_name = server.address.replace("127.0.0.1", "localhost");
+    laptop.ok(&format!("login --server {by_name} {}", server.invite("laptop --root")));
+    laptop.ok("ls");
 }
 
 #[test]

@@ -20,6 +20,8 @@ use tonic::{Response, Status};
 
 /// Timeout for the connection and for the certificate request.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for asking whether an earlier login is still accepted at its address.
+const EARLIER_LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Interval at which a mount checks whether its certificate is due for renewal.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The same when the certificate is about to expire or has expired.
@@ -33,21 +35,27 @@ const CHECK_INTERVAL_NEAR_EXPIRY: Duration = Duration::from_secs(10);
 pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<Option<String>> {
     let changing = change().await?;
     let place = changing.place(server)?;
-    if first && let Some(identity) = place.find()? {
-        let same = Pin::of(&identity.authority) == invitation.pin;
-        if same
-            && !identity.is_expired(SystemTime::now())?
-            && !is_refused(server, &identity).await?
-        {
-            return Ok(None);
-        }
+    let stored = if first { place.find()? } else { None };
+    if let Some(identity) = &stored
+        && is_valid(server, identity, invitation.pin).await?
+    {
+        return Ok(None);
     }
     let key = place.key()?;
     let (secret, request) = (invitation.secret.0.to_vec().into(), key.request()?.into());
     let request = JoinReq { secret, request, ..JoinReq::default() };
     let Opened { channel, .. } =
         Box::pin(open(server, Connector::invited(invitation.pin)?)).await?;
-    let joined = answer(AuthClient::new(channel).join(request)).await?;
+    let joined = answer(AuthClient::new(channel).join(request)).await;
+    // The invitation may have been redeemed at another address of this file system.
+    if first && stored.is_none() && joined.as_ref().is_err_and(|e| e.code == Code::NotPermitted) {
+        for (_, identity) in Identities::of_caller().all() {
+            if Box::pin(is_valid(server, &identity, invitation.pin)).await? {
+                return Ok(None);
+            }
+        }
+    }
+    let joined = joined?;
     let identity = identity(key, &joined)?;
     if Pin::of(&identity.authority) != invitation.pin {
         return Err(FsError::new(
@@ -56,7 +64,21 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
         ));
     }
     place.put(&identity)?;
+    for (address, earlier) in changing.other_logins(&identity) {
+        // Its own address decides, because this server may be a restored copy.
+        let refused = timeout(EARLIER_LOGIN_TIMEOUT, Box::pin(is_refused(&address, &earlier)));
+        if matches!(refused.await, Ok(Ok(true))) {
+            changing.supersede(&address, server)?;
+        }
+    }
     Ok(Some(joined.name))
+}
+
+/// Whether an identity is from this CA, and neither expired nor refused.
+async fn is_valid(server: &str, identity: &Identity, authority: Pin) -> Result<bool> {
+    Ok(Pin::of(&identity.authority) == authority
+        && !identity.is_expired(SystemTime::now())?
+        && !is_refused(server, identity).await?)
 }
 
 /// Builds an identity from a key and its first certificate.

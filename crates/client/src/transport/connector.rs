@@ -47,7 +47,8 @@ pub(super) async fn open_store(address: &str, server: &Address) -> io::Result<Op
     let stream = reach(address).await?;
     let socket = Some(stream.as_raw_fd());
     let Address::Tcp(server) = server else { return Ok((Box::new(stream), socket)) };
-    Ok((encrypted(server, Connector::to_store, stream).await?, socket))
+    let identity = known_identity(server, &stream).await?;
+    Ok((encrypted(identity, Connector::to_store, stream).await?, socket))
 }
 
 /// Connects to the first name server that answers; only the leader listens.
@@ -99,21 +100,31 @@ async fn connect(host: &str) -> io::Result<TcpStream> {
     Ok(Box::pin(tcp.oneshot(uri)).await.map_err(io::Error::other)?.into_inner())
 }
 
-/// Adds TLS to a new connection if there is an identity for the server. It is looked up each time,
-/// so a new certificate applies immediately. Fails with `PermissionDenied` for a different server.
+/// Adds TLS to a new connection if there is an identity for the address, or else for the CA that the
+/// server proves. It is looked up each time, so a new certificate applies immediately. Fails with
+/// `PermissionDenied` if the address belongs to a different server.
 pub async fn secured(server: &str, stream: TcpStream) -> io::Result<Box<dyn Wire>> {
-    encrypted(server, Connector::of, stream).await
+    let mut identity = known_identity(server, &stream).await?;
+    if identity.is_none() {
+        let (identities, peer) = (Identities::of_caller(), stream.peer_addr()?);
+        identity = Box::pin(dfs_tls::recognize(&identities, server, peer)).await?;
+    }
+    encrypted(identity, Connector::of, stream).await
+}
+
+/// The stored identity for an address, or else that of the owner of a local server.
+async fn known_identity(server: &str, stream: &TcpStream) -> io::Result<Option<Identity>> {
+    match Identities::of_caller().find(server).map_err(io::Error::other)? {
+        None => dfs_tls::owner::find(stream).await,
+        stored => Ok(stored),
+    }
 }
 
 async fn encrypted(
-    server: &str,
+    identity: Option<Identity>,
     to: fn(&Identity) -> dfs_core::Result<Connector>,
     stream: TcpStream,
 ) -> io::Result<Box<dyn Wire>> {
-    let identity = match Identities::of_caller().find(server).map_err(io::Error::other)? {
-        None => dfs_tls::owner::find(&stream).await?,
-        stored => stored,
-    };
     Ok(match identity {
         Some(identity) => {
             let connector = to(&identity).map_err(io::Error::other)?;

@@ -3,3 +3,4 @@
 mod authority;
 mod connect;
 mod identity;
+mod recognition;
