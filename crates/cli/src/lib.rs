@@ -143,8 +143,8 @@ async fn source(cli: &Cli) -> Result<(Source, ServerChoice)> {
 async fn execute(cli: &Cli, name: &str, source: &Source, named: ServerChoice) -> Result<()> {
     let Source { server, here } = source;
     let of = (named != ServerChoice::Default).then_some(server.as_str());
-    let client = || Client::connect(server, name);
-    let limited = |arg: BandwidthArg| Client::connect_limited(server, name, Bandwidth(arg.bwlimit));
+    let client = || Client::connect_waiting(server, name, Bandwidth::default());
+    let limited = |arg: BandwidthArg| Client::connect_waiting(server, name, Bandwidth(arg.bwlimit));
     match &cli.command {
         Command::Get(args) => transfer::get(&limited(args.bandwidth).await?, here, args).await,
         Command::Put(args) => {

@@ -40,9 +40,16 @@ impl dyn Host {
         async move { joined(running.await) }
     }
 
-    pub(super) async fn connect(&self, server: &str, limit: Bandwidth) -> Result<Client> {
+    /// A daemon has its own retries and reports an outage, so only a single run `waits`.
+    pub(super) async fn connect(
+        &self,
+        server: &str,
+        limit: Bandwidth,
+        waits: bool,
+    ) -> Result<Client> {
         match self.dialer() {
             Some(dialer) => Client::connect_with(dialer, &self.name()).await,
+            None if waits => Box::pin(Client::connect_waiting(server, "sync", limit)).await,
             None => Client::connect_limited(server, "sync", limit).await,
         }
     }

@@ -1,10 +1,11 @@
 //! `dfs login`
 
 use clap::Args;
+use dfs_client::config::Address;
 use dfs_client::transport;
 use dfs_core::{Code, FsError, source};
 use dfs_paths::address::Source;
-use dfs_paths::client::Client;
+use dfs_paths::client::{Client, waiting_connector};
 use dfs_paths::failure::{Failure, Result};
 use dfs_paths::local;
 use dfs_paths::output::Output;
@@ -44,11 +45,12 @@ pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
     }
     if let (Some(certificate), Some(key), Some(authority)) = (&args.cert, &args.key, &args.ca) {
         let (certificate, key, authority) = (certificate.clone(), key.clone(), authority.clone());
-        let name = transport::present(server, &Files { certificate, key, authority }).await;
+        let files = Files { certificate, key, authority };
+        let name = with_wait(server, || transport::present(server, &files)).await?;
         return known(server, &name.map_err(|error| Failure::line(error.message))?);
     }
     let Some(line) = &args.line else {
-        let name = transport::ticket(server).await;
+        let name = with_wait(server, || transport::ticket(server)).await?;
         return known(server, &name.map_err(|error| Failure::line(error.message))?);
     };
     let broken = |error: FsError| {
@@ -60,7 +62,8 @@ pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
     let server = source::parse(named)
         .map_err(|why| Failure::new(format_args!("server '{named}'"), why))?
         .server;
-    let name = transport::join(&server, &invitation, false).await.map_err(|error| {
+    let name = with_wait(&server, || transport::join(&server, &invitation, false)).await?;
+    let name = name.map_err(|error| {
         let failure = Failure::line(&error.message);
         match error.code {
             Code::Unavailable => {
@@ -71,6 +74,17 @@ pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
         }
     })?;
     known(&server, &name.unwrap_or_default())
+}
+
+/// Repeats a login once the server is back. It reuses its key, so a lost reply costs no invitation.
+async fn with_wait<T, F>(server: &str, login: impl Fn() -> F) -> Result<dfs_core::Result<T>>
+where
+    F: Future<Output = dfs_core::Result<T>>,
+{
+    let connector = waiting_connector(Address::Tcp(server.to_owned()))?;
+    let first = Box::pin(login()).await;
+    let is_down = first.as_ref().is_err_and(|error| error.code == Code::Unavailable);
+    Ok(if is_down && connector.is_reachable().await { Box::pin(login()).await } else { first })
 }
 
 /// The `default` source, or if that cannot be used, the server of the user's only login.

@@ -111,7 +111,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     })?;
     let at = private::top(&mount.at, &here)?;
     let there = mount.source_of(&at).map_or(Vec::new(), |source| source.here);
-    let client = Client::connect(&mount.source.server, "txn").await?;
+    let client = Client::connect_waiting(&mount.source.server, "txn", Default::default()).await?;
     let baseline = baseline(&client, &at).await?;
     let above = local::temporary_dir();
     // It holds copies of files whose directories other users may not enter.

@@ -22,6 +22,7 @@ mod recovered;
 mod reference;
 mod sync;
 mod transfers;
+mod waiting;
 mod world;
 
 use std::net::TcpListener;

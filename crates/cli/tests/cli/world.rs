@@ -32,6 +32,8 @@ fn isolated(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(name);
         }
     }
+    // Most tests that stop a server expect a failure.
+    command.env("DFS_SERVER_WAIT", "0");
     command
 }
 

@@ -10,6 +10,7 @@ mod long_calls;
 mod lookup;
 mod stream;
 mod verbs;
+mod waiting;
 mod written;
 
 pub use authenticator::TicketAuthenticator;
@@ -21,6 +22,7 @@ pub use connector::{reach, reason, secured};
 pub(crate) use direct::Sent;
 pub use lookup::resolve;
 pub use verbs::{Call, Verb};
+pub use waiting::WaitingConnector;
 
 use rand::TryRng;
 use rand::rngs::SysRng;

@@ -14,6 +14,8 @@ use tonic::{Response, Status, Streaming};
 pub struct Connection {
     pub channel: Channel,
     pub user: User,
+    /// Whether a reconnect waits for a standby to replace a silent server.
+    pub has_failover: bool,
 }
 
 impl Connection {
@@ -35,13 +37,18 @@ impl Connection {
             .await
     }
 
-    /// Like [`call`](Connection::call) for a read-only call, which survives a lost connection.
+    /// Like [`call`](Connection::call) for an idempotent call, which survives a lost connection.
     pub async fn read<Q: Clone, R: Reply>(
         &self,
         request: &Q,
         send: impl AsyncFn(&mut PathsClient<Channel>, Q) -> Result<Response<R>, Status>,
     ) -> Result<R> {
-        with_read_retries(|| async { decode(send(&mut self.paths(), request.clone()).await) }).await
+        let attempt = || async { decode(send(&mut self.paths(), request.clone()).await) };
+        match with_read_retries(&attempt).await {
+            Err(error) if error.code == Code::Unavailable && self.has_failover => {}
+            result => return result,
+        }
+        with_read_retries(&attempt).await
     }
 }
 

@@ -13,6 +13,7 @@ mod maintenance;
 mod raw;
 mod resolve;
 mod retries;
+mod waiting;
 
 #[doc(hidden)]
 pub use accounts::AccountNames;
@@ -26,6 +27,7 @@ pub use maintenance::{Maintenance, Snapshot};
 pub use raw::{Watch, WatchUpdate};
 pub use retries::Retries;
 pub(crate) use retries::with_grace_retries;
+pub use waiting::waiting_connector;
 
 use crate::failure::{Context, Failure, Result};
 use crate::local;
@@ -103,13 +105,26 @@ pub struct Page {
     pub inaccessible: Vec<Vec<u8>>,
 }
 
-/// On failure, returns a message for the user.
-async fn open_channel(address: Address, limit: Bandwidth) -> std::result::Result<Channel, String> {
-    let endpoint = Endpoint::from_static("http://dfs")
+fn endpoint(limit: Bandwidth) -> Endpoint {
+    Endpoint::from_static("http://dfs")
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .initial_stream_window_size(limit.window(STREAM_WINDOW))
-        .initial_connection_window_size(CONNECTION_WINDOW);
-    let connecting = Box::pin(transport::connect_now(endpoint, address, REPLY_TIMEOUT));
+        .initial_connection_window_size(CONNECTION_WINDOW)
+}
+
+fn address_of(server: &str) -> Address {
+    match server.strip_prefix("unix:") {
+        Some(path) => Address::Unix(path.strip_prefix("//").unwrap_or(path).into()),
+        None => Address::Tcp(server.to_owned()),
+    }
+}
+
+/// On failure, returns a message for the user.
+async fn open_channel(address: Address, limit: Bandwidth) -> std::result::Result<Channel, String> {
+    if let Address::Tcp(server) = &address {
+        transport::resolve(server).await.map_err(|error| reason(&error))?;
+    }
+    let connecting = Box::pin(transport::connect_now(endpoint(limit), address, REPLY_TIMEOUT));
     match timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(connected) => connected.map_err(|error| reason(&error)),
         Err(_) => Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
@@ -122,6 +137,17 @@ fn unreachable(server: &str, why: &str) -> Failure {
         .hint("is dfs-server running there? Select another server with --server HOST:PORT")
 }
 
+/// The failure of a change that is not repeated after a lost reply.
+fn change_failure(subject: impl std::fmt::Display, error: &FsError) -> Failure {
+    let failure = Failure::of_server(subject, error);
+    match error.code {
+        Code::Unavailable => {
+            failure.hint("the change may have been applied: check before repeating it")
+        }
+        _ => failure,
+    }
+}
+
 impl Client {
     /// Connects to `HOST:PORT` or `unix:/path`. `command` identifies this client to the server.
     pub async fn connect(server: &str, command: &str) -> Result<Client> {
@@ -130,16 +156,26 @@ impl Client {
 
     /// Like [`Client::connect`], with a limit on the rate of file data.
     pub async fn connect_limited(server: &str, command: &str, limit: Bandwidth) -> Result<Client> {
-        let failure = |why: &str| unreachable(server, why);
-        let is_local = server.starts_with("unix:");
-        let address = match server.strip_prefix("unix:") {
-            Some(path) => Address::Unix(path.strip_prefix("//").unwrap_or(path).into()),
-            None => {
-                transport::resolve(server).await.map_err(|error| failure(&reason(&error)))?;
-                Address::Tcp(server.to_owned())
-            }
-        };
-        let channel = open_channel(address.clone(), limit).await.map_err(|why| failure(&why))?;
+        let channel = open_channel(address_of(server), limit).await;
+        let channel = channel.map_err(|why| unreachable(server, &why))?;
+        let connection = Connection { channel, user: local::caller(command), has_failover: false };
+        Ok(Box::pin(Client::connected(server, connection, limit)).await)
+    }
+
+    /// Like [`Client::connect_limited`], but waits for a bounded time while the server restarts or
+    /// fails over. So do later calls.
+    pub async fn connect_waiting(server: &str, command: &str, limit: Bandwidth) -> Result<Client> {
+        let connector = waiting_connector(address_of(server))?;
+        let has_failover = connector.has_failover();
+        let channel = Box::pin(connector.channel(endpoint(limit), REPLY_TIMEOUT)).await;
+        let channel = channel.map_err(|error| unreachable(server, &reason(&error)))?;
+        let connection = Connection { channel, user: local::caller(command), has_failover };
+        Ok(Box::pin(Client::connected(server, connection, limit)).await)
+    }
+
+    async fn connected(server: &str, connection: Connection, limit: Bandwidth) -> Client {
+        let (address, channel) = (address_of(server), &connection.channel);
+        let is_local = matches!(address, Address::Unix(_));
         // Direct transfers send whole objects in bursts, and a slow link gains nothing from them.
         let direct =
             limit.rate().is_none().then(|| DirectStores::new(address, channel.clone()).into());
@@ -150,7 +186,7 @@ impl Client {
             let server = Address::Tcp(server.to_owned());
             dfs_threads::spawn(async move { transport::keep(&server).await });
         }
-        Ok(Client::new(channel, local::caller(command), direct, pacers))
+        Client::new(connection, direct, pacers)
     }
 
     /// Connects as root through a dialer. `name` describes this client.
@@ -158,16 +194,15 @@ impl Client {
         let channel = open_channel(Address::Through(dialer), Bandwidth::default()).await;
         let channel = channel.map_err(|why| unreachable("of the dialer", &why))?;
         let user = User { client: name.to_owned(), ..User::default() };
-        Ok(Client::new(channel, user, None, Arc::default()))
+        Ok(Client::new(Connection { channel, user, has_failover: false }, None, Arc::default()))
     }
 
     fn new(
-        channel: Channel,
-        user: User,
+        connection: Connection,
         direct: Option<Arc<DirectStores>>,
         pacers: Arc<Pacers>,
     ) -> Client {
-        let connection = Arc::new(Connection { channel, user });
+        let connection = Arc::new(connection);
         Client {
             transfers: Transfers { connection: connection.clone(), direct, pacers },
             connection,
@@ -243,11 +278,14 @@ impl Client {
     ) -> Result<Entry> {
         let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeDirReq { user, place, mode, parents };
-        let reply = self.connection.call(&request, PathsClient::make_dir);
-        let made = reply.await.and_then(|reply| entry_of(reply.node));
+        let reply = match parents {
+            true => Box::pin(self.connection.read(&request, PathsClient::make_dir)).await,
+            false => self.connection.call(&request, PathsClient::make_dir).await,
+        };
+        let made = reply.and_then(|reply| entry_of(reply.node));
         made.map_err(|error| match error.code {
             Code::NotFound => Failure::of_server(path, &error).hint(MAKE_PARENTS),
-            _ => Failure::of_server(path, &error),
+            _ => change_failure(path, &error),
         })
     }
 
@@ -262,7 +300,7 @@ impl Client {
         reply.await.map(drop).map_err(|error| match error.code {
             Code::IsDirectory | Code::NotEmpty if !recursive => Failure::of_server(path, &error)
                 .hint("`dfs rm -r` removes a directory and its contents"),
-            _ => Failure::of_server(path, &error),
+            _ => change_failure(path, &error),
         })
     }
 
@@ -272,7 +310,7 @@ impl Client {
         let request =
             MoveReq { user, from: Some(from.place()), to: Some(to.place()), noreplace: false };
         let reply = self.connection.call(&request, PathsClient::r#move);
-        reply.await.map(drop).about(format!("{from} to {to}"))
+        reply.await.map(drop).map_err(|error| change_failure(format!("{from} to {to}"), &error))
     }
 
     /// Copies a file or symbolic link to `to`, replacing an existing file.
@@ -286,7 +324,7 @@ impl Client {
 
     /// Executes all changes atomically: see [`Transaction::submit`].
     pub async fn transact(&self, all: Transaction) -> dfs_core::Result<TransactRep> {
-        let Connection { channel, user } = &*self.connection;
+        let Connection { channel, user, .. } = &*self.connection;
         Box::pin(all.submit(channel.clone(), user.clone())).await
     }
 }

@@ -242,10 +242,7 @@ impl Client {
     }
 
     async fn ask_xattrs(&self, request: UserXattrsReq) -> Result<Xattrs> {
-        let reply = match request.replace {
-            true => self.connection.call(&request, PathsClient::user_xattrs).await,
-            false => self.connection.read(&request, PathsClient::user_xattrs).await,
-        };
+        let reply = self.connection.read(&request, PathsClient::user_xattrs).await;
         let all = reply?.xattrs.into_iter();
         Ok(all.map(|xattr| (xattr.name.into(), xattr.value.into())).collect())
     }
@@ -270,7 +267,7 @@ impl Client {
     async fn set_at(&self, place: Place, set: SetAttr) -> Result<()> {
         let (user, place) = (self.connection.user(), Some(place));
         let request = ChangeReq { user, place, set: Some(convert::set_attr_to(&set)) };
-        self.connection.call(&request, PathsClient::change).await.map(drop)
+        self.connection.read(&request, PathsClient::change).await.map(drop)
     }
 
     /// Starts watching a directory tree or, if `flat`, only the directory's own entries.

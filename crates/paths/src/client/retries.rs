@@ -1,5 +1,5 @@
-//! Retries of calls during the server's grace period, and of transfers and read-only calls after a
-//! lost connection. Changes have no operation ID, so they are not repeated after a lost reply.
+//! Retries of calls during the server's grace period, and of transfers and idempotent calls after a
+//! lost connection. Other changes have no operation ID, so they are not repeated after a lost reply.
 
 use dfs_client::backoff::Backoff;
 use dfs_core::limits::GRACE;

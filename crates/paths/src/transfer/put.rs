@@ -271,7 +271,7 @@ impl Plan<'_> {
             return Ok(old.clone());
         }
         let replacement = Replacement::begin(self.client, to, old, NewNode::Link).await?;
-        let made = self.client.make_link(&replacement.path, target).await;
+        let made = Box::pin(replace::create_link(self.client, &replacement.path, target)).await;
         let made = made.map(|made| made.attr).map_err(|error| Failure::of_server(to, &error));
         replacement.end(self.client, made).await
     }

@@ -152,7 +152,21 @@ async fn inheritable_permissions(client: &Client, path: &TreePath) -> u32 {
 /// Creates the copy of a directory that has this mode. Its owner may always fill it.
 pub(crate) async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> Result<Attr> {
     let mode = mode & DIRECTORY_BITS | OWNER_ACCESS;
-    let made = client.make_dir(path, Some(mode), false).await?.attr;
+    let made = match client.make_single_dir(path, mode).await {
+        Ok(made) => made.attr,
+        // The directory may exist already. One that is more open is not the result of this call.
+        Err(error) if error.code == Code::Unavailable => {
+            let made = Box::pin(client.make_dir(path, Some(mode), true)).await?.attr;
+            if made.mode & !mode & PERMISSIONS != 0 {
+                return Err(Failure::of_server(path, &Code::Exists.into()));
+            }
+            made
+        }
+        Err(error) if error.code == Code::NotFound => {
+            return Err(Failure::of_server(path, &error).hint(crate::client::MAKE_PARENTS));
+        }
+        Err(error) => return Err(Failure::of_server(path, &error)),
+    };
     // As mkdir(2) does, the server ignores this bit.
     if mode & !made.mode & S_ISGID != 0 {
         let set = Box::pin(client.set_mode(path, made.mode | S_ISGID)).await;
@@ -160,6 +174,26 @@ pub(crate) async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> R
         return Ok(Attr { mode: made.mode | S_ISGID, ..made });
     }
     Ok(made)
+}
+
+/// Creates a symbolic link. After a lost reply, the same link may exist already.
+pub(crate) async fn create_link(
+    client: &Client,
+    path: &TreePath,
+    target: &[u8],
+) -> dfs_core::Result<Entry> {
+    match client.make_link(path, target).await {
+        Err(error) if error.code == Code::Unavailable => {}
+        made => return made,
+    }
+    match client.make_link(path, target).await {
+        Err(error) if error.code == Code::Exists => {
+            let is_same =
+                |it: &Entry| it.attr.kind == Kind::Symlink && it.attr.link_target == target;
+            client.lookup(path).await?.filter(is_same).ok_or(error)
+        }
+        made => made,
+    }
 }
 
 /// Fails if the target that the user names is a symbolic link: cp(1) would write through it.

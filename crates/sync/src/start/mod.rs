@@ -227,7 +227,8 @@ impl<'a> RunSetup<'a> {
         &self,
         reconciler: &mut Reconciler<'_>,
     ) -> Result<(Remote, Ignore, ServerState), StepError> {
-        let client = match self.host.connect(&self.source.server, self.options.bandwidth).await {
+        let (server, waits) = (&self.source.server, !self.is_daemon());
+        let client = match self.host.connect(server, self.options.bandwidth, waits).await {
             Err(_) if self.is_daemon() => return Err(StepError::Unreachable),
             client => client?,
         };

@@ -57,7 +57,7 @@ async fn observe(
     source: &Source,
     options: &Options,
 ) -> Result<Option<FileSystemId>> {
-    let client = state_dir.host.connect(&source.server, options.bandwidth).await?;
+    let client = state_dir.host.connect(&source.server, options.bandwidth, true).await?;
     let observed = ServerState::default().observe(&client, false).await;
     Ok(observed.about(&source.server)?.0.id)
 }
