@@ -43,6 +43,22 @@ pub(super) fn wait_for_single_server(data: &Path, directory: &Path) {
     }
 }
 
+/// Fails if another name server leads, or if this one runs without a leader. `reason` says why the
+/// command needs the leader. Must not be called inside a runtime.
+pub(super) fn require_leader(data: &Path, directory: &Path, reason: &str) -> Result<()> {
+    let Some(cluster) = recorded_oracle(data) else { return Ok(()) };
+    let own = fs::read_to_string(directory.join(ADDRESS)).ok();
+    match runtime()?.block_on(Box::pin(LeaderLookup::new(&cluster).leader())) {
+        Ok(Some(leader)) if own.as_ref() == Some(&leader) => Ok(()),
+        Ok(Some(leader)) => {
+            fail!(Invalid, "this name server is not the leader, and {reason}: run this on {leader}")
+        }
+        _ if !datadir::is_in_use(data) => Ok(()),
+        Ok(None) => fail!(Unavailable, "no name server leads; nothing was changed"),
+        Err(error) => fail!(Unavailable, "{}; nothing was changed", error.message),
+    }
+}
+
 fn runtime() -> Result<Runtime> {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
     runtime.map_err(|e| disk::failed("start a runtime", &e))

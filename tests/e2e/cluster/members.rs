@@ -46,8 +46,20 @@ fn standby_name_server_knows_the_members_that_the_leader_admitted() {
         assert_revoked(w, "lost", &first);
         let record = |server: &Server| fs::read(server.data().join("security/members/kept")).ok();
         wait::until_true(STEP, "the copy is current", || record(&second) == record(&first));
+        for line in ["token", "token --admin", "invite ann --as root --home /ann"] {
+            let mut command = Command::new(programs::ours("dfs-server"));
+            command.args(line.split(' ')).arg("--data").arg(second.data());
+            let output = shell::describe(&shell::output_within(STEP, command));
+            assert!(output.contains(&format!("run this on {}", first.source())), "{output}");
+        }
         first.kill();
-        until_metric(&second, &format!("dfs_leads{{leader=\"{}\"}} 1", second.source()));
+        // The command waits for the takeover, at an address that the login does not list.
+        let mut command = Command::new(programs::ours("dfs"));
+        let zookeeper = &engines.zookeeper.address;
+        command.args(["ls", "/", "--server", &format!("zookeeper://{zookeeper},{zookeeper}/dfs")]);
+        command.env("DFS_IDENTITIES", w.dir().join("kept")).env("DFS_SERVER_WAIT", "100");
+        let output = shell::output_within(LIMIT, command);
+        assert!(output.status.success(), "{}", shell::describe(&output));
         // A command on a mere copy of the keys must not reach the cluster.
         shell::script(STEP, w.dir(), "mkdir copy; cp -a second/security copy/");
         administer(&w.dir().join("copy"), "revoke kept");
