@@ -2,7 +2,10 @@
 
 use super::authority::{self, CertificateAuthority, Kind};
 use super::tls_files::{self, ClientCaVerifier, TlsFiles};
+use super::tokens;
+use crate::storage::disk;
 use dfs_core::Result;
+use rustix::fs::Access;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -17,6 +20,10 @@ pub(crate) fn check(directory: Option<&Path>, files: &TlsFiles) -> Result<()> {
         tls_files::read(certificate, key)?;
     }
     let Some(directory) = directory else { return Ok(()) };
+    // A leader records its address there.
+    rustix::fs::access(directory, Access::WRITE_OK)
+        .map_err(|e| disk::failed(format!("write to {}", directory.display()), &e.into()))?;
+    tokens::stored(directory)?;
     let authority = CertificateAuthority::open(directory)?;
     let until = SystemTime::now() + TRIAL_LIFETIME;
     let (trial, _) = authority.certify_server(until, &Kind::NameServer.names())?;

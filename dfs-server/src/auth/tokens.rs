@@ -11,21 +11,28 @@ use std::path::Path;
 
 /// A user's token is valid for so many days by default.
 const DAYS: u32 = 90;
+/// The file with the operator's token.
+const TOKEN: &str = "token";
 
 /// The operator's token, created on first use.
 pub fn of_operator(directory: &Path) -> Result<String> {
-    const TOKEN: &str = "token";
-    let path = directory.join(TOKEN);
-    if let Ok(file) = std::fs::read(&path) {
-        let text = dfs_core::text::normalize_lossy(&file);
-        if text.trim().lines().count() != 1 {
-            fail!(Invalid, "{} must hold one token on one line", path.display());
-        }
-        return Ok(text.trim().to_owned());
+    if let Some(token) = stored(directory)? {
+        return Ok(token);
     }
     let token = Pin(random()?).to_string();
     datadir::replace(directory, TOKEN, token.as_bytes())?;
     Ok(token)
+}
+
+/// The operator's token, if there is one. Fails with `Invalid` if its file is malformed.
+pub(super) fn stored(directory: &Path) -> Result<Option<String>> {
+    let path = directory.join(TOKEN);
+    let Ok(file) = std::fs::read(&path) else { return Ok(None) };
+    let text = dfs_core::text::normalize_lossy(&file);
+    if text.trim().lines().count() != 1 {
+        fail!(Invalid, "{} must hold one token on one line", path.display());
+    }
+    Ok(Some(text.trim().to_owned()))
 }
 
 /// A name for a token that was given none.
