@@ -29,6 +29,8 @@ pub use compat::Arguments;
 #[doc(hidden)]
 pub const HELP: &str = include_str!("../app/cli/help.txt");
 
+const ONLY_LEADER_SERVES_HTTP: &str = "only the leader serves HTTP";
+
 /// One of these commands.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
@@ -85,6 +87,7 @@ impl Command {
                 let directory = self.directory()?;
                 if let Some(home) = home {
                     check(rights)?;
+                    self.require_leader("only the leader creates directories")?;
                     owner::make_home(&directory, home, &machine::user(&rights.user)?)?;
                 }
                 self.invite(name, address.as_deref(), |members, pin, address| {
@@ -109,10 +112,12 @@ impl Command {
             Action::Clients => listed(&self.access()?.members),
             Action::Token => {
                 let directory = self.directory()?;
+                self.require_leader(ONLY_LEADER_SERVES_HTTP)?;
                 Ok(format!("{}{}\n", link(&directory)?, tokens::of_operator(&directory)?))
             }
             Action::UserToken { name, rights, days, history } => {
                 let directory = self.directory()?;
+                self.require_leader(ONLY_LEADER_SERVES_HTTP)?;
                 let link = link(&directory)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
                 let access = self.access()?;
@@ -224,6 +229,10 @@ impl Command {
         Ok(format!("{}\n", audited("invite", &directory, name, invited)?))
     }
 
+    fn require_leader(&self, reason: &str) -> Result<()> {
+        failover::require_leader(&self.data, &self.directory()?, reason)
+    }
+
     fn access(&self) -> Result<Access> {
         let directory = self.directory()?;
         check_owners(&directory)?;
@@ -234,6 +243,9 @@ impl Command {
     fn directory(&self) -> Result<PathBuf> {
         let (directory, data) = (self.data.join(datadir::SECURITY), self.data.display());
         let text = match fs::metadata(&directory) {
+            Ok(_) if enrollment::is_store(&directory) => {
+                format!("{data} belongs to a file store: use the data directory of a name server")
+            }
             Ok(_) => return Ok(directory),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(disk::failed(format_args!("read {}", directory.display()), &error));
@@ -272,14 +284,18 @@ fn link(directory: &Path) -> Result<String> {
 
 /// Joins a cluster, and says how to start the server.
 fn join(data: &Path, invitation: &Invitation) -> Result<String> {
-    let (joined, name) = enrollment::join(data, invitation)?;
+    let (joined, name) = match enrollment::joined(data, invitation) {
+        Some(joined) if !joined.is_name_server => (joined, "a file store already".into()),
+        _ => enrollment::join(data, invitation)?,
+    };
     let (names, data) = (&invitation.server, data.display());
     let role = match (joined.is_name_server, joined.oracle) {
         (true, oracle) => {
             let oracle = oracle.unwrap_or("HOST:PORT".into());
             format!("name --data {data} --oracle zookeeper://{oracle} --metadata URL")
         }
-        (false, _) => format!("store --data {data} --name-server {names}"),
+        (false, Some(oracle)) => format!("store --data {data} --oracle zookeeper://{oracle}"),
+        (false, None) => format!("store --data {data} --name-server {names}"),
     };
     Ok(format!("joined as {name}; start with: dfs-server --role {role} --listen HOST:PORT\n"))
 }
