@@ -34,8 +34,8 @@ impl Program {
         let script = "import os, sys; file = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)\n\
             os.fsync(file); os.write(file, b'new'); input('written\\n')\n\
             os.fsync(file); print('saved')";
-        // In a session of its own, because the test may hold the lock.
-        let command = ["python3", "-c", script];
+        // Not as a descendant, because the test may hold the lock.
+        let command = ["--fork", "python3", "-c", script];
         let mut editor = Program::start(w, Command::new("setsid").args(command).arg(path));
         assert_eq!(editor.answer(), "written");
         editor
@@ -57,9 +57,10 @@ impl Program {
         self.answer()
     }
 
-    /// Closes its input, and waits until it has exited.
+    /// Closes its input, and waits until it has exited and its output has ended.
     pub(crate) fn end(mut self) {
         self.0.wait().unwrap();
+        std::io::copy(&mut self.1, &mut std::io::sink()).unwrap();
     }
 
     /// Whether a command of this shell succeeds.
@@ -141,7 +142,7 @@ fn regression_lost_lock_stops_children_that_lack_its_descriptor() {
             fs::create_dir(a.at(call)).unwrap();
             let script = format!(
                 "import fcntl, os, subprocess, sys; os.chdir(sys.argv[1]); file = open('LOCK', 'w')\n\
-                 fcntl.{call}(file, fcntl.LOCK_EX); subprocess.run('sh')"
+                 fcntl.{call}(file, fcntl.LOCK_EX); subprocess.run('sh', start_new_session=True)"
             );
             let mut python = Command::new("python3");
             let mut shell = Program::start(w, python.args(["-c", &script]).arg(a.at(call)));
@@ -158,7 +159,9 @@ fn regression_lost_lock_stops_children_that_lack_its_descriptor() {
         for (dir, mut shell) in holders {
             assert!(!shell.succeeds("echo stale | tee state >&2"), "{dir}");
             assert_eq!(fs::read_to_string(b.at(dir).join("state")).unwrap(), "next\n");
-            fs::write(a.at(dir).join("notes"), "notes").unwrap();
+            let in_terminal = "import pty; pty.spawn(['sh', '-c', 'echo x > notes'])";
+            assert!(shell.succeeds(&format!("python3 -c \"{in_terminal}\" </dev/null >&2")));
+            assert_eq!(fs::read_to_string(a.at(dir).join("notes")).unwrap(), "x\n");
             shell.end();
         }
     });
@@ -240,6 +243,8 @@ fn regression_next_mount_saves_the_data_of_a_holder_only_if_nobody_has_taken_its
         assert_eq!(fs::read(b.at("lost/log")).unwrap(), before);
         // The holder has outlived its mount.
         assert_eq!(fs::write(a.at("lost/log"), "x").unwrap_err().raw_os_error(), Some(EIO));
-        sh(w, &server, "setsid -w sh -c 'echo editor > a/lost/notes'");
+        let mut editor = Program::editor(w, &a.at("lost/notes"));
+        assert_eq!(editor.ask("save"), "saved");
+        editor.end();
     });
 }

@@ -46,6 +46,10 @@ impl Processes for Inspector<'_> {
         }
     }
 
+    fn terminal(&self, process: u32) -> Option<u32> {
+        detached::terminal(process)
+    }
+
     fn has_newer_lock(&self, process: u32, lost: &Hold) -> bool {
         let Client { pending, metadata, locks, .. } = self.client;
         let is_own =

@@ -67,9 +67,16 @@ pub(crate) fn process_of(thread: u32) -> Option<Process> {
     if number("FDSize:") == Some(0) && number("Threads:") <= Some(1) {
         return None;
     }
+    Some(Process { id: number("Tgid:")?, parent: number("PPid:")? })
+}
+
+/// The number of the pseudoterminal from which the leader of a process's session reads.
+pub(crate) fn terminal(pid: u32) -> Option<u32> {
+    let status = read(pid, "status")?;
     // Nested PID namespaces add further numbers.
-    let session = field(&status, "NSsid:").and_then(|it| it.split('\t').next()?.parse().ok());
-    Some(Process { id: number("Tgid:")?, parent: number("PPid:")?, session: session.unwrap_or(0) })
+    let leader = field(&status, "NSsid:")?.split('\t').next()?;
+    let input = fs::read_link(format!("/proc/{leader}/fd/0")).ok()?;
+    input.to_str()?.strip_prefix("/dev/pts/")?.parse().ok()
 }
 
 /// How a process has an inode open, on the mount with this device number if that is known.
@@ -150,10 +157,7 @@ mod tests {
         let link = fs::read_link("/proc/thread-self").unwrap();
         let thread = link.file_name().unwrap().to_str().unwrap().parse().unwrap();
         let parent = std::os::unix::process::parent_id();
-        let stat = read(pid, "stat").unwrap();
-        let session = stat.rsplit_once(") ").unwrap().1.split(' ').nth(3).unwrap().parse().unwrap();
-        assert_eq!(process_of(thread), Some(Process { id: pid, parent, session }));
-        assert_eq!(process_of(0), None);
+        assert_eq!((process_of(thread), process_of(0)), (Some(Process { id: pid, parent }), None));
         let ino = file.metadata().unwrap().ino();
         assert_eq!(descriptor(pid, None, ino), Descriptor::Private);
         assert_eq!(descriptor(pid, Some("0:0"), ino), Descriptor::None);

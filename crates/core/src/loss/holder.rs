@@ -76,8 +76,6 @@ pub struct Process {
     pub id: u32,
     /// The ID of its parent, or 0.
     pub parent: u32,
-    /// The ID of its session (setsid(2)).
-    pub session: u32,
 }
 
 /// A process, followed by its ancestors.
@@ -104,6 +102,8 @@ pub trait Processes {
     fn find(&self, thread: u32) -> Option<Process>;
     /// How a process has the file of `hold` open.
     fn descriptor(&self, process: u32, hold: &Hold) -> Descriptor;
+    /// The number of the pseudoterminal in which a process runs.
+    fn terminal(&self, process: u32) -> Option<u32>;
     /// Whether a process has acquired the lost lock of `hold` again.
     fn has_newer_lock(&self, process: u32, hold: &Hold) -> bool;
 }
@@ -160,8 +160,10 @@ impl Hold {
         let is_earlier = position < self.lost_at;
         let Some(process) = processes.find(author.thread) else { return is_same_user };
         let is_newer = |id| !is_earlier && processes.has_newer_lock(id, self);
-        // The taker may leave its work to the programs that it starts, but not to a terminal.
-        let works_for = |it: Process| it.id == self.taker && it.session == process.session;
+        // The taker may leave its work to the programs that it starts, but not to another terminal.
+        let is_in_terminal_of =
+            |id| processes.terminal(process.id).is_none_or(|it| processes.terminal(id) == Some(it));
+        let works_for = |it: Process| it.id == self.taker && is_in_terminal_of(it.id);
         let Some(opener) = self.opener else {
             return lineage(process, processes).take_while(|it| !is_newer(it.id)).any(works_for);
         };
@@ -310,7 +312,7 @@ mod tests {
 
     const LOCK: Ino = Ino(5);
     const LOSS: u64 = 20;
-    /// The only process in a session of its own.
+    /// The only process in a terminal.
     const SHELL: u32 = 14;
 
     /// Each running thread with its process, its parent and its descriptor.
@@ -340,8 +342,11 @@ mod tests {
 
     impl Processes for Machine {
         fn find(&self, thread: u32) -> Option<Process> {
-            let &(_, id, parent, _) = THREADS.iter().find(|it| it.0 == thread)?;
-            Some(Process { id, parent, session: if id == SHELL { id } else { 1 } })
+            THREADS.iter().find(|it| it.0 == thread).map(|it| Process { id: it.1, parent: it.2 })
+        }
+
+        fn terminal(&self, process: u32) -> Option<u32> {
+            (process == SHELL).then_some(0)
         }
 
         fn descriptor(&self, process: u32, _: &Hold) -> Descriptor {
