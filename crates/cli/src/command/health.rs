@@ -120,25 +120,32 @@ fn of_store_access(mount: &Mount, probes: &ProbeStoresRep) -> Option<HealthCheck
     (probes.probed > 0).then(|| check("store-access", ok, found, (!ok).then_some(hint)))
 }
 
+/// Whether a check has found that requests for metadata may hang.
+fn blocks_queries(check: &HealthCheck) -> bool {
+    !check.ok && ["metadata", "commits", "disk"].contains(&check.name.as_str())
+}
+
 async fn query(server: &str) -> Result<Replies> {
     let client = Client::connect(server, "health").await?;
     let (asked, admin) = (Instant::now(), client.admin());
     let mut status = Box::pin(admin.status());
-    let status = match tokio::time::timeout(STATUS_WAIT, &mut status).await {
-        Ok(Ok(status)) => status,
-        late => match admin.obstacles().await.unwrap_or_default() {
-            obstacles if !obstacles.is_empty() => {
-                return Ok(Replies { obstacles, ..Replies::default() });
-            }
-            _ => match late {
-                Ok(failed) => failed?,
-                Err(_) => status.await?,
-            },
-        },
+    let status = loop {
+        let failure = match tokio::time::timeout(STATUS_WAIT, &mut status).await {
+            Ok(Ok(status)) => break status,
+            Ok(Err(failure)) => Some(failure),
+            Err(_) => None,
+        };
+        let obstacles = admin.obstacles().await.unwrap_or_default();
+        if obstacles.iter().any(blocks_queries) {
+            return Ok(Replies { obstacles, ..Replies::default() });
+        }
+        failure.map_or(Ok(()), Err)?;
     };
     let latency = asked.elapsed();
     let reported = client.admin().health().await?;
-    let Some(sessions) = client.admin().sessions_if_permitted().await? else {
+    let is_blocked = reported.iter().flatten().any(blocks_queries);
+    let sessions = if is_blocked { None } else { admin.sessions_if_permitted().await? };
+    let Some(sessions) = sessions else {
         return Ok(Replies { latency, status, reported, ..Replies::default() });
     };
     Ok(Replies {
