@@ -190,7 +190,8 @@ impl<'w> Deployment<'w> {
         let mut command = Command::new("timeout");
         command.args(["--signal=KILL", &limit.as_secs().to_string()]).arg(programs::ours("dfs"));
         command.args(args).args(["--server", &self.nodes[0].address]).current_dir(&self.dir);
-        command.env("DFS_IDENTITIES", self.dir.join(client));
+        // Many mistakes keep the server from starting.
+        command.env("DFS_IDENTITIES", self.dir.join(client)).env("DFS_SERVER_WAIT", "0");
         shell::output_within(limit + DEADLINE, command)
     }
 
