@@ -69,7 +69,7 @@ impl Program {
     }
 }
 
-const CHANGES: [&str; 12] = [
+const CHANGES: [&str; 13] = [
     "echo x > new",
     "echo x > state",
     "echo x >> sub/log",
@@ -82,6 +82,7 @@ const CHANGES: [&str; 12] = [
     "mkdir sub/dir",
     "rmdir empty",
     "chmod 600 state",
+    "sync state",
 ];
 
 /// Shells under flock(1), each in a directory of its own.

@@ -1,6 +1,7 @@
 //! Making what was written durable.
 
 use super::Vfs;
+use crate::client::lock_holders;
 use crate::pending::creates::PendingCreate;
 use dfs_core::{Ino, Result};
 use std::sync::Arc;
@@ -28,9 +29,12 @@ impl Vfs {
     /// [`flush`](Vfs::flush); each failure in the background is reported once per handle.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
         match self.fsync_strict(fh).await {
-            Some(synced) => synced,
-            None => self.content.fsync(fh).await,
+            Some(synced) => synced?,
+            None => self.content.fsync(fh).await?,
         }
+        // A shell ignores the error of a close, so a former holder learns of the loss here.
+        let handle = self.content.services.files.handles.get(fh);
+        handle.map_or(Ok(()), |handle| lock_holders::check(&self.client, &[handle.file.ino]))
     }
 
     /// fsync(2) of the directory `dir` through the handle `fh`: returns when every acknowledged
