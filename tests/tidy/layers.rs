@@ -5,7 +5,7 @@ use crate::source::{code, files, line_of, read, test_files, without_tests};
 
 const SOURCES: [&str; 2] = ["crates/nameserver/src/", "dfs-server/src/"];
 /// Modules that every layer may import.
-const EVERYWHERE: [&str; 4] = ["clock", "request_memory", "tasks", "timers"];
+const EVERYWHERE: [&str; 5] = ["clock", "outcomes", "request_memory", "tasks", "timers"];
 /// Parts that must not import each other, although the order would allow it.
 const APART: &[(&str, &str)] = &[
     ("api/grpc", "api::http"),

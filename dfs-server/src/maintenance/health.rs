@@ -43,11 +43,11 @@ const QUOTA_WARNING: u64 = 90;
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
 const CHECKS: &[Check] = &[
-    outcomes::commits,
     stores,
     links,
     maintenance,
     placement,
+    outcomes::commits,
     bucket,
     disk,
     data,
