@@ -33,6 +33,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/compat.rs",
             "crates/client/src/transport/channel.rs",
             "crates/client/src/transport/connector.rs",
+            "crates/client/src/transport/waiting.rs",
             "dfs-fuse/src/metrics/endpoint.rs",
             "dfs-server/src/api/http/serving.rs",
             "dfs-server/src/auth/channel.rs",
