@@ -162,47 +162,61 @@ async fn background_work_by_number_of_objects() {
     }
 }
 
-/// The mean time from the start of a new leader to the end of its first read and write.
-async fn failover_s(objects: u64) -> f64 {
-    let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Populated::sparse(dir.path(), objects, "repair=20s").await;
-    cluster.names.begin();
-    until_registered(&cluster).await;
-    let (mut times, interval) = (Vec::new(), Duration::from_millis(5));
-    for round in 0..FAILOVERS {
-        cluster.names.kill();
-        // As during an election, the stores notice that the leader is gone.
-        for store in &cluster.stores {
-            let has_noticed = async || metric(&scrape(store).await, "filestore_registered") == 0;
-            wait("a store misses the leader", interval * 10, has_noticed).await;
-        }
-        // Spreads the starts evenly over the interval at which the stores look for a leader.
-        sleep(Duration::from_millis(300) * round / FAILOVERS).await;
-        let began = Instant::now();
-        cluster.names.begin();
-        wait("the stores serve", interval, async || cluster.registered().await == 2).await;
-        read_and_write(&cluster, objects / 100 - 1, &format!("new{round}")).await;
-        times.push(began.elapsed().as_secs_f64());
-        if round + 1 == FAILOVERS {
-            until_registered(&cluster).await;
-            println!("{objects} objects: listed after {:.1} s", began.elapsed().as_secs_f64());
-        }
+/// Starts a new leader. Returns the seconds until it listens, until the stores serve, and until the
+/// first read and write have ended.
+async fn fail_over(cluster: &mut Populated, objects: u64, round: u32) -> [f64; 3] {
+    let interval = Duration::from_millis(5);
+    // As during an election, the stores have noticed that the leader is gone.
+    for store in &cluster.stores {
+        let has_noticed = async || metric(&scrape(store).await, "filestore_registered") == 0;
+        wait("a store misses the leader", interval * 10, has_noticed).await;
     }
-    let mean = times.iter().sum::<f64>() / f64::from(FAILOVERS);
-    let longest = times.into_iter().fold(0.0, f64::max);
-    println!("{objects} objects: first read and write after {mean:.2} s, at most {longest:.2} s");
-    mean
+    // Spreads the starts evenly over the interval at which the stores look for a leader.
+    sleep(Duration::from_millis(300) * round / FAILOVERS).await;
+    let began = Instant::now();
+    cluster.names.begin();
+    cluster.client().await;
+    let listens = began.elapsed();
+    wait("the stores serve", interval, async || cluster.registered().await == 2).await;
+    let admitted = began.elapsed();
+    read_and_write(cluster, objects / 100 - 1, &format!("new{round}")).await;
+    let done = began.elapsed();
+    cluster.names.kill();
+    [listens, admitted, done].map(|time| time.as_secs_f64())
 }
 
 #[tokio::test]
 #[ignore = "a benchmark that takes minutes: `scripts/bench failover`"]
 async fn failover_by_number_of_objects() {
     let sizes = std::env::var("DFS_BENCH_OBJECTS").unwrap_or("10000,1000000".into());
-    let mut times = Vec::new();
-    for objects in sizes.split(',') {
-        times.push(failover_s(objects.parse().expect("DFS_BENCH_OBJECTS lists numbers")).await);
+    let (dir, mut clusters) = (tempfile::tempdir().unwrap(), Vec::new());
+    for (at, objects) in sizes.split(',').enumerate() {
+        let objects: u64 = objects.parse().expect("DFS_BENCH_OBJECTS lists numbers");
+        let dir = dir.path().join(at.to_string());
+        std::fs::create_dir(&dir).unwrap();
+        let mut cluster = Populated::sparse(&dir, objects, "repair=20s").await;
+        let began = Instant::now();
+        cluster.names.begin();
+        until_registered(&cluster).await;
+        println!("{objects} objects: listed after {:.1} s", began.elapsed().as_secs_f64());
+        cluster.names.kill();
+        clusters.push((objects, cluster, [0.0; 3]));
     }
-    let ratio = times[times.len() - 1] / times[0];
+    // The sizes take turns, so that other load on the machine affects them equally.
+    for round in 0..FAILOVERS {
+        for (objects, cluster, means) in &mut clusters {
+            for (mean, time) in means.iter_mut().zip(fail_over(cluster, *objects, round).await) {
+                *mean += time / f64::from(FAILOVERS);
+            }
+        }
+    }
+    for (objects, _, [listens, admitted, done]) in &clusters {
+        println!(
+            "{objects} objects: the leader listens after {listens:.2} s, the stores serve after \
+             {admitted:.2} s, the first read and write end after {done:.2} s"
+        );
+    }
+    let ratio = clusters[clusters.len() - 1].2[2] / clusters[0].2[2];
     println!("the last size takes {ratio:.2} times as long as the first");
     assert!(ratio <= FAILOVER_RATIO_MAX, "the limit is {FAILOVER_RATIO_MAX}");
 }
