@@ -318,10 +318,17 @@ impl Reporter {
                     tracing::debug!(%error, "cannot register with the name server");
                     sleep(HEARTBEAT).await;
                 }
-                Err(error) if error.code != Code::Unavailable => {
+                Err(error) if outage.as_ref() == Some(&error) => {}
+                // The peer lacks the service, as a file store does.
+                Err(error) if error.code == Code::TooOld => {
+                    let address = self.0.pending.lock().leader.take();
+                    tracing::warn!(address, %error, "this address is not that of a name server");
+                    outage = Some(error);
+                }
+                // An embedded store starts before its own name server listens.
+                Err(error) if error.code != Code::Unavailable || store.binding.is_embedded => {
                     tracing::debug!(%error, "cannot register with the name server yet");
                 }
-                Err(error) if outage.as_ref() == Some(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot reach a name server");
                     outage = Some(error);

@@ -41,6 +41,8 @@ fn single_server(w: &World) -> Server {
     fs::write(w.dir().join("file"), content(1)).unwrap();
     dfs(w, &format!("put file /file --server {}", old.source()));
     assert!(old.stop().success());
+    let log = fs::read_to_string(w.dir().join("old.log")).unwrap();
+    assert!(!log.contains("cannot reach a name server"), "{log}");
     shell::script(STEP, w.dir(), "mkdir names; cp -a old/security names/");
     old
 }
@@ -126,7 +128,10 @@ fn regression_store_logs_the_name_server_that_it_cannot_reach() {
     world::run(LIMIT, |w| {
         let absent = free_address().to_string();
         let builder = w.server_builder().data(&w.dir().join("store"));
-        let _store = builder.args(["--role=store", "--name-server", &absent, "--log=warn"]).start();
+        let store = builder.args(["--role=store", "--name-server", &absent, "--log=warn"]).start();
         until_logged(w, "store", &absent);
+        let builder = w.server_builder().data(&w.dir().join("second")).arg("--log=warn");
+        let _second = builder.args(["--role=store", "--name-server", &store.source()]).start();
+        until_logged(w, "second", &store.source());
     });
 }
