@@ -66,7 +66,8 @@ impl CorruptObjects {
             let (is_complete, mut state) = (storage.is_complete(), self.state.lock());
             for (object, replicas) in batch.iter().zip(probed) {
                 let is_intact = intact(&replicas).next().is_some();
-                if (is_intact || is_complete) && state.unchecked.remove(object) && is_intact {
+                let is_decided = (is_intact || is_complete) && state.unchecked.remove(object);
+                if is_decided && is_intact {
                     has_changed |= state.all.remove(object);
                 }
             }
