@@ -29,8 +29,6 @@ pub use compat::Arguments;
 #[doc(hidden)]
 pub const HELP: &str = include_str!("../app/cli/help.txt");
 
-const ONLY_LEADER_SERVES_HTTP: &str = "only the leader serves HTTP";
-
 /// One of these commands.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
@@ -87,7 +85,8 @@ impl Command {
                 let directory = self.directory()?;
                 if let Some(home) = home {
                     check(rights)?;
-                    self.require_leader("only the leader creates directories")?;
+                    let reason = "only the leader creates directories";
+                    failover::require_leader(&self.data, &directory, reason)?;
                     owner::make_home(&directory, home, &machine::user(&rights.user)?)?;
                 }
                 self.invite(name, address.as_deref(), |members, pin, address| {
@@ -112,13 +111,11 @@ impl Command {
             Action::Clients => listed(&self.access()?.members),
             Action::Token => {
                 let directory = self.directory()?;
-                self.require_leader(ONLY_LEADER_SERVES_HTTP)?;
-                Ok(format!("{}{}\n", link(&directory)?, tokens::of_operator(&directory)?))
+                Ok(format!("{}{}\n", self.link(&directory)?, tokens::of_operator(&directory)?))
             }
             Action::UserToken { name, rights, days, history } => {
                 let directory = self.directory()?;
-                self.require_leader(ONLY_LEADER_SERVES_HTTP)?;
-                let link = link(&directory)?;
+                let link = self.link(&directory)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
                 let access = self.access()?;
                 let token = tokens::create(&access.members, &name, rights.clone(), *days, *history);
@@ -229,8 +226,16 @@ impl Command {
         Ok(format!("{}\n", audited("invite", &directory, name, invited)?))
     }
 
-    fn require_leader(&self, reason: &str) -> Result<()> {
-        failover::require_leader(&self.data, &self.directory()?, reason)
+    /// The link of a former leader can still work, through a proxy that follows the leader.
+    fn link(&self, directory: &Path) -> Result<String> {
+        let leads = failover::require_leader(&self.data, directory, "only the leader serves HTTP");
+        match (link(directory), leads) {
+            (Ok(link), Err(error)) => {
+                eprintln!("dfs-server: warning: the link may not work: {}", error.message);
+                Ok(link)
+            }
+            (link, leads) => leads.and(link),
+        }
     }
 
     fn access(&self) -> Result<Access> {

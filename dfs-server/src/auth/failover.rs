@@ -54,8 +54,8 @@ pub(super) fn require_leader(data: &Path, directory: &Path, reason: &str) -> Res
             fail!(Invalid, "this name server is not the leader, and {reason}: run this on {leader}")
         }
         _ if !datadir::is_in_use(data) => Ok(()),
-        Ok(None) => fail!(Unavailable, "no name server leads; nothing was changed"),
-        Err(error) => fail!(Unavailable, "{}; nothing was changed", error.message),
+        Ok(None) => fail!(Unavailable, "no name server leads"),
+        Err(error) => fail!(Unavailable, "{}", error.message),
     }
 }
 
