@@ -33,6 +33,7 @@ Systems:
   dfs           a single server
   dfs-plain     without history and quotas
   dfs-secure    with authentication and root squashing; the user 'daemon' runs the workloads
+  dfs-personal  the same, with an invitation --as daemon
   dfs-postgres  a name server with PostgreSQL, and a separate file store
   moosefs       needs mfsmaster, mfschunkserver and mfsmount
   seaweedfs     needs weed

@@ -230,14 +230,28 @@ class DfsSecure(Dfs):
 
     # Exists everywhere, and differs from `nobody`, which a squashed root becomes.
     user = "daemon"
+    invitation_flags: ClassVar[tuple[str, ...]] = ()
 
     def start(self) -> None:
         """Start the server and log in."""
         server = dfs_program("dfs-server")
         self.run(server, "secure", "--data=data")
         self.start_server(f"--root-owner={self.user}")
-        invitation = self.run(*self.on_server, server, "invite", "bench", "--data=data")
+        invite = ("invite", "bench", "--data=data", *self.invitation_flags)
+        invitation = self.run(*self.on_server, server, *invite)
         self.run(dfs_program("dfs"), "login", f"--server={ROUTER}", invitation)
+
+
+class DfsPersonal(DfsSecure):
+    """dfs with authentication, and mounts that act as one account on the server."""
+
+    invitation_flags = (f"--as={DfsSecure.user}",)
+
+    def mount_command(self, point: Path, cache: str) -> Command:
+        """Return the command of a mount that root makes for the user."""
+        account = pwd.getpwnam(self.user)
+        owner = f"uid={account.pw_uid},gid={account.pw_gid}"
+        return [*super().mount_command(point, cache), "-o", owner]
 
 
 class DfsStores(Dfs):
@@ -330,6 +344,7 @@ SYSTEMS: dict[str, type[System]] = {
     "dfs": Dfs,
     "dfs-plain": DfsWithoutHistory,
     "dfs-secure": DfsSecure,
+    "dfs-personal": DfsPersonal,
     "dfs-postgres": DfsPostgres,
     "moosefs": MooseFs,
     "seaweedfs": SeaweedFs,
