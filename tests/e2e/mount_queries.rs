@@ -156,3 +156,26 @@ fn asked_mount_replies_only_to_root_and_mount_owner() {
         w.say("another user gets a clear error");
     });
 }
+
+#[test]
+fn regression_named_server_selects_its_mounts_at_any_address() {
+    world::run(LIMIT, |w| {
+        let socket = format!("unix:{}/alias", w.dir().display());
+        let server = w.server_builder().args(["--listen", &socket]).start();
+        let other = w.server_builder().data(&w.dir().join("other")).start();
+        let mut mount = w.mount(&server, "a");
+        let _foreign = w.mount(&other, "b");
+        let by_name = format!("localhost:{}", server.address().port());
+        for address in [&by_name, &socket] {
+            let status = json(&[&"status", &"--server", address]);
+            assert_eq!(status["mounts"].as_array().unwrap().len(), 1, "{address}: {status}");
+            assert!(status["mounts"].to_string().contains(mount.path().to_str().unwrap()));
+        }
+        mount.kill();
+        for address in [&by_name, &socket] {
+            let output = dfs(&[&"health", &"--server", address]);
+            let is_reported = String::from_utf8_lossy(&output.stdout).contains("its daemon");
+            assert!(!output.status.success() && is_reported, "{}", shell::describe(&output));
+        }
+    });
+}

@@ -13,6 +13,7 @@ mod command;
 mod help;
 mod mount;
 mod mount_request;
+mod same_server;
 mod same_tree;
 mod source;
 mod txn;

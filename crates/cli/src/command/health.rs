@@ -2,10 +2,11 @@
 
 use crate::args::Table;
 use crate::mount_request::request_all;
+use crate::same_server::{select_mounts, server_to_query};
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::{Failure, Result};
-use dfs_paths::mounts::{self, Mount};
+use dfs_paths::mounts::Mount;
 use dfs_paths::output::{Left, Output};
 use dfs_paths::{local, row, text};
 use dfs_proto::health::{check, of_status};
@@ -57,11 +58,11 @@ pub struct Health {
 /// Checks a server and the selected mounts, prints the results, and fails if a check failed.
 /// `named` is the server that the user specified, if any.
 pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()> {
-    let mut mounts = mounts::select(args.path.as_deref(), named);
+    let mut mounts = Box::pin(select_mounts(args.path.as_deref(), named)).await;
     // Other users' mounts refuse the query, which is not a failure.
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
     let (server, must_answer) =
-        mounts::server_to_query(&mounts, server, args.path.as_deref(), named);
+        Box::pin(server_to_query(&mounts, server, args.path.as_deref(), named)).await;
     let (replies, of_mounts) = tokio::join!(query(server), Box::pin(check_mounts(mounts.clone())));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),

@@ -4,11 +4,12 @@ mod mount;
 
 use crate::args::Table;
 use crate::mount_request::request_all;
+use crate::same_server::{select_mounts, server_to_query};
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
 use dfs_paths::output::{Left, Output, Right};
-use dfs_paths::{mounts, row, text};
+use dfs_paths::{row, text};
 use dfs_proto::json::{self, durability};
 use dfs_proto::v1::{MountStatusReq, StatusRep};
 use std::path::PathBuf;
@@ -25,9 +26,9 @@ pub struct Status {
 /// Shows the status of the server and the selected mounts. `named` is the server that the user
 /// specified, if any. If the server is unreachable, shows the mounts and then fails.
 pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<()> {
-    let mounts = mounts::select(args.path.as_deref(), named);
+    let mounts = Box::pin(select_mounts(args.path.as_deref(), named)).await;
     let (server, must_answer) =
-        mounts::server_to_query(&mounts, server, args.path.as_deref(), named);
+        Box::pin(server_to_query(&mounts, server, args.path.as_deref(), named)).await;
     let (replies, mounts) =
         tokio::join!(query(server), request_all(mounts.clone(), MountStatusReq {}));
     let replies = match replies {

@@ -72,6 +72,11 @@ impl Known {
         Some(KnownInodes { highest, open, ..summary })
     }
 
+    /// The ID of the file system of the last attach.
+    pub(crate) fn file_system_id(&self) -> Option<u64> {
+        self.server.lock().as_ref().map(|(id, _)| *id)
+    }
+
     pub(super) fn summary(&self) -> Option<KnownInodes> {
         let (file_system_id, starts) = self.server.lock().clone()?;
         let highest = self.highest.load(Ordering::Relaxed);

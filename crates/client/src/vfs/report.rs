@@ -38,6 +38,7 @@ impl Vfs {
         let failure = self.content.services.cache.health().failure.map(|error| error.message);
         let metadata = self.client.metadata.usage();
         MountStatusRep {
+            file_system_id: self.client.session.known.file_system_id().unwrap_or_default(),
             silent_ms: self.silent_ms(),
             unreachable_stores: self.client.rpc.unreachable_stores(),
             cache_failure: failure.unwrap_or_default(),

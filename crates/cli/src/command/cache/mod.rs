@@ -5,9 +5,10 @@ mod unused;
 
 use crate::args::Table;
 use crate::mount_request::request_mount;
+use crate::same_server::select_mounts;
 use clap::{Args, Subcommand};
 use dfs_paths::failure::{ErrorReporter, Result};
-use dfs_paths::mounts::{self, Mount};
+use dfs_paths::mounts::Mount;
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::progress::Progress;
 use dfs_paths::{row, text};
@@ -161,7 +162,7 @@ async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -
     let selection = path.map(Selection::find).transpose()?;
     let mounts = match &selection {
         Some(selection) => vec![selection.mount.clone()],
-        None => mounts::select(None, named),
+        None => Box::pin(select_mounts(None, named)).await,
     };
     let mut errors = ErrorReporter::new();
     let mut found: Vec<(Mount, CachedFile)> = Vec::new();

@@ -5,6 +5,7 @@ mod process;
 
 use crate::args::Table;
 use crate::mount_request::request_all;
+use crate::same_server::select_mounts;
 use cause::{Cause, ServerState};
 use clap::Args;
 use dfs_paths::client::{AccountNames, Client};
@@ -67,7 +68,7 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
         },
     };
     let mounts = match &about {
-        Subject::Everything => mounts::select(None, named),
+        Subject::Everything => Box::pin(select_mounts(None, named)).await,
         // A process can block on any mount, regardless of the current directory.
         Subject::Process(_) => mounts::all_mounts(),
         Subject::Path(_, path) => mounts::select(Some(path), named),
