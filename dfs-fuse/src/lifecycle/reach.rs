@@ -4,9 +4,8 @@
 use crate::exit::{Failure, Result};
 use dfs_client::backoff::Backoff;
 use dfs_client::config::Address;
-use dfs_client::transport::{reach, reason, resolve, secured};
+use dfs_client::transport::{probe, reason, resolve, standby_hint};
 use std::time::Duration;
-use tokio::net::UnixStream;
 
 /// Time to connect, once the address is known.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
@@ -20,22 +19,13 @@ pub async fn server(address: &Address) -> Result<()> {
     if let Address::Tcp(hosts) = address {
         resolve(hosts).await.map_err(|error| failure(reason(&error)))?;
     }
-    let attempt = async {
-        match address {
-            Address::Tcp(host) => match reach(host).await {
-                Ok(stream) => secured(host, stream).await.map(drop),
-                Err(error) => Err(std::io::Error::other(reason(&error))),
-            },
-            Address::Unix(path) => UnixStream::connect(path).await.map(drop),
-            Address::Through(dialer) | Address::Network(dialer, _) => (dialer.0)().await.map(drop),
-        }
-    };
-    let why = match tokio::time::timeout(CONNECT_MAX, attempt).await {
+    let why = match tokio::time::timeout(CONNECT_MAX, Box::pin(probe(address))).await {
         Ok(Ok(())) => return Ok(()),
-        Ok(Err(error)) => error.to_string(),
+        Ok(Err(error)) => reason(&error),
         Err(_) => format!("no answer within {} s", CONNECT_MAX.as_secs()),
     };
-    Err(failure(why))
+    let hint = standby_hint(&address.to_string(), &why).map(|hint| format!("; {hint}"));
+    Err(failure(why + &hint.unwrap_or_default()))
 }
 
 /// Retries [`server`] until it succeeds. `failed` is called with the first failure.
@@ -64,6 +54,7 @@ mod tests {
             drop(listener);
             let failure = server(&Address::Tcp(address.clone())).await.unwrap_err();
             assert!(failure.message.starts_with(&format!("cannot reach server {address}: ")));
+            assert!(failure.message.contains("list all name servers"), "{failure}");
             let gone = Address::Unix("/nonexistent/s".into());
             let failure = server(&gone).await.unwrap_err();
             assert!(failure.message.contains("unix:/nonexistent/s"), "{failure}");

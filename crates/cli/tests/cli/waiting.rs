@@ -1,8 +1,10 @@
 //! Commands while their server restarts or their connection breaks.
 
 use crate::link::Link;
-use crate::world::{World, end_of, run, serve};
+use crate::world::{World, dfs, end_of, run, serve};
+use std::net::TcpListener;
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 #[test]
 fn commands_wait_for_a_server_that_restarts() {
@@ -25,6 +27,24 @@ fn commands_wait_for_a_server_that_restarts() {
     assert_eq!(world.ok("ls"), "file\nnew\nsynced\n");
     let output = run(world.dfs("ls").env("DFS_SERVER_WAIT", "soon"));
     assert!(output.code == 2 && output.stderr.contains("DFS_SERVER_WAIT"), "{output:?}");
+}
+
+#[test]
+fn regression_port_that_accepts_and_closes_fails_like_a_wrong_address() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || listener.incoming().for_each(drop));
+    let began = Instant::now();
+    let output = run(dfs().args(["ls", "--server", &address]).env_remove("DFS_SERVER_WAIT"));
+    assert!(output.code == 1 && began.elapsed() < Duration::from_secs(25), "{output:?}");
+}
+
+#[test]
+fn refused_connection_suggests_a_standby() {
+    let free = dfs_fixtures::free_address().to_string();
+    let hint = |server: &str| run(dfs().args(["ls", "--server", server])).stderr;
+    assert!(hint(&free).contains("a standby also refuses connections"));
+    assert!(!hint(&format!("{free},{free}")).contains("standby"));
 }
 
 #[test]

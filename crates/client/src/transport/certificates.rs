@@ -233,10 +233,11 @@ pub(super) struct Opened {
 pub(super) async fn open(server: &str, connector: Connector) -> Result<Opened> {
     let away = |why: String| FsError::new(Code::Unavailable, format!("server {server}: {why}"));
     super::resolve(server).await.map_err(|error| away(reason(&error)))?;
-    let connected = timeout(REPLY_TIMEOUT, async {
-        let (reached, stream) = reach_one(server).await?;
-        io::Result::Ok((reached, connector.connect(stream).await?))
-    });
+    let handshake = |stream| {
+        let connector = connector.clone();
+        async move { connector.connect(stream).await }
+    };
+    let connected = timeout(REPLY_TIMEOUT, Box::pin(reach_one(server, handshake, |_| false)));
     let stream = connected.await.map_err(|_| away("no answer in time".into()))?;
     let (reached, stream) = stream.map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => {

@@ -9,7 +9,7 @@ use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
@@ -22,6 +22,8 @@ use tower::{ServiceExt, service_fn};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// While one name server of several is silent, the others are tried again at this interval.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a server that proves no login waits for another one of the list to prove one.
+const LOGIN_PRECEDENCE: Duration = Duration::from_secs(1);
 
 /// An open connection, and its TCP socket if it has one.
 pub(super) type Opened = (Box<dyn Wire>, Option<RawFd>);
@@ -29,14 +31,32 @@ pub(super) type Opened = (Box<dyn Wire>, Option<RawFd>);
 /// Opens a connection to a name server.
 pub(super) async fn open(server: &Address) -> io::Result<Opened> {
     Ok(match server {
-        Address::Tcp(server) => {
-            let stream = reach(server).await?;
-            let socket = stream.as_raw_fd();
-            (secured(server, stream).await?, Some(socket))
-        }
+        Address::Tcp(server) => Box::pin(open_tcp(server)).await?,
         Address::Unix(path) => (Box::new(UnixStream::connect(path).await?), None),
         Address::Through(dialer) | Address::Network(dialer, _) => ((dialer.0)().await?, None),
     })
+}
+
+/// Connects to a name server as a client would, and disconnects.
+pub async fn probe(server: &Address) -> io::Result<()> {
+    open(server).await.map(drop)
+}
+
+/// Connects to the leader. The servers of other file systems in a list are skipped.
+async fn open_tcp(server: &str) -> io::Result<Opened> {
+    let handshake = |stream: TcpStream| {
+        let server = server.to_owned();
+        async move {
+            let (socket, identity) = (stream.as_raw_fd(), identity_for(&server, &stream).await?);
+            let is_fallback = identity.is_none()
+                && has_failover(&server)
+                && !Identities::of_caller().all().is_empty();
+            let wire = encrypted(identity, Connector::of, stream).await?;
+            Ok(((wire, Some(socket)), is_fallback))
+        }
+    };
+    let (_, (opened, _)) = reach_one(server, handshake, |(_, is_fallback)| *is_fallback).await?;
+    Ok(opened)
 }
 
 /// Opens a connection to a file store of `server`, with the certificate for that server.
@@ -53,33 +73,82 @@ pub(super) async fn open_store(address: &str, server: &Address) -> io::Result<Op
 
 /// Connects to the first name server that answers; only the leader listens.
 pub async fn reach(server: &str) -> io::Result<TcpStream> {
-    Ok(reach_one(server).await?.1)
+    Ok(reach_one(server, |stream| async { Ok(stream) }, |_| false).await?.1)
 }
 
-/// Like [`reach`], and also returns the `HOST:PORT` that accepted.
-pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
+/// Connects to the first name server that answers and passes `handshake`, and also returns its
+/// `HOST:PORT`. A connection that `is_fallback` is used only if no other server passes soon.
+pub(super) async fn reach_one<T, F>(
+    server: &str,
+    handshake: impl Fn(TcpStream) -> F,
+    is_fallback: impl Fn(&T) -> bool,
+) -> io::Result<(String, T)>
+where
+    T: Send + 'static,
+    F: Future<Output = io::Result<T>> + Send + 'static,
+{
     if !has_failover(server) {
-        return Ok((server.to_owned(), connect(server).await?));
+        return Ok((server.to_owned(), Box::pin(handshake(connect(server).await?)).await?));
     }
-    let (mut running, mut waiting) = (JoinSet::new(), BTreeSet::new());
-    let (deadline, mut last) = (Instant::now() + CONNECT_TIMEOUT, io::ErrorKind::TimedOut.into());
+    let (mut running, mut tried) = (JoinSet::new(), BTreeSet::new());
+    let mut deadline = Instant::now() + CONNECT_TIMEOUT;
+    let (mut fallback, mut unreachable, mut rejected) = (None, None, None);
     loop {
-        if Instant::now() < deadline {
-            for host in candidates(server).await?.into_iter().filter(|h| waiting.insert(h.clone()))
-            {
+        if let Some(found) = fallback.take_if(|_| Instant::now() >= deadline) {
+            return Ok(found);
+        }
+        if fallback.is_none() && Instant::now() < deadline {
+            for host in candidates(server).await?.into_iter().filter(|h| tried.insert(h.clone())) {
                 running.spawn(dfs_threads::boxed(async {
-                    (Box::pin(connect_responsive(&host)).await, host)
+                    (Step::Connect(Box::pin(connect_responsive(&host)).await), host)
                 }));
             }
         }
         while let Ok(ended) = timeout(RETRY_INTERVAL, running.join_next()).await {
-            let (reached, host) = ended.ok_or(last)?.map_err(io::Error::other)?;
-            waiting.remove(&host);
-            last = match reached {
-                Ok(stream) => return Ok((host, stream)),
-                Err(error) => error,
+            let Some(ended) = ended else {
+                return fallback.ok_or_else(|| list_error(unreachable, rejected));
             };
+            let (step, host) = ended.map_err(io::Error::other)?;
+            match step {
+                Step::Connect(Ok(stream)) => {
+                    let handshake = Box::pin(handshake(stream));
+                    running.spawn(dfs_threads::boxed(async {
+                        (Step::Handshake(handshake.await), host)
+                    }));
+                }
+                Step::Handshake(Ok(found)) if is_fallback(&found) => {
+                    deadline = Instant::now() + LOGIN_PRECEDENCE;
+                    fallback.get_or_insert((host, found));
+                }
+                Step::Handshake(Ok(found)) => return Ok((host, found)),
+                // The certificate or the login is at fault, so the host is not tried again.
+                Step::Handshake(Err(error))
+                    if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Other) =>
+                {
+                    let text = format!("{host}: {}", reason(&error));
+                    rejected = Some(io::Error::new(error.kind(), text));
+                }
+                Step::Connect(Err(error)) | Step::Handshake(Err(error)) => {
+                    tried.remove(&host);
+                    unreachable = Some(error);
+                }
+            }
         }
+    }
+}
+
+/// The result of one step of a connection to a name server of a list.
+enum Step<T> {
+    Connect(io::Result<TcpStream>),
+    Handshake(io::Result<T>),
+}
+
+/// The error of a list without a usable server. A rejection is final only if no other server is
+/// down, because that one may become the leader.
+fn list_error(unreachable: Option<io::Error>, rejected: Option<io::Error>) -> io::Error {
+    match (unreachable, rejected) {
+        (Some(down), Some(rejected)) => io::Error::other(format!("{}; {rejected}", reason(&down))),
+        (down, rejected) => down.or(rejected).unwrap_or_else(|| ErrorKind::TimedOut.into()),
     }
 }
 
@@ -104,12 +173,14 @@ async fn connect(host: &str) -> io::Result<TcpStream> {
 /// server proves. It is looked up each time, so a new certificate applies immediately. Fails with
 /// `PermissionDenied` if the address belongs to a different server.
 pub async fn secured(server: &str, stream: TcpStream) -> io::Result<Box<dyn Wire>> {
-    let mut identity = known_identity(server, &stream).await?;
-    if identity.is_none() {
-        let (identities, peer) = (Identities::of_caller(), stream.peer_addr()?);
-        identity = Box::pin(dfs_tls::recognize(&identities, server, peer)).await?;
+    encrypted(identity_for(server, &stream).await?, Connector::of, stream).await
+}
+
+async fn identity_for(server: &str, stream: &TcpStream) -> io::Result<Option<Identity>> {
+    if let Some(known) = known_identity(server, stream).await? {
+        return Ok(Some(known));
     }
-    encrypted(identity, Connector::of, stream).await
+    Box::pin(dfs_tls::recognize(&Identities::of_caller(), server, stream.peer_addr()?)).await
 }
 
 /// The stored identity for an address, or else that of the owner of a local server.
@@ -145,6 +216,19 @@ pub(super) async fn channel_over(
         async move { Ok::<_, io::Error>(stream?) }
     });
     Endpoint::from_static("http://dfs").connect_with_connector(connector).await
+}
+
+/// Advice for a single address that refuses connections, as a standby does. `why` is the
+/// [`reason`] of the failure.
+pub fn standby_hint(server: &str, why: &str) -> Option<String> {
+    if has_failover(server) || !why.starts_with("connection refused") {
+        return None;
+    }
+    let login = Identities::of_caller().find(server).ok().flatten();
+    let mut hosts = login.map(|login| login.servers).unwrap_or_default();
+    hosts.retain(|host| !has_failover(host));
+    let list = if hosts.len() > 1 { hosts.join(",") } else { "HOST1,HOST2".to_owned() };
+    Some(format!("a standby also refuses connections, so list all name servers: {list}"))
 }
 
 /// The root cause of a transport error, whose own message is generic.

@@ -18,7 +18,7 @@ pub(crate) use certificates::on_blocking_thread;
 pub use certificates::{join, keep, present, renew, ticket};
 pub use channel::{Channels, connect_now};
 pub(crate) use channel::{data_channel, session_client};
-pub use connector::{reach, reason, secured};
+pub use connector::{probe, reach, reason, secured, standby_hint};
 pub(crate) use direct::Sent;
 pub use lookup::resolve;
 pub use verbs::{Call, Verb};

@@ -5,6 +5,7 @@
 
 use super::connector::{Opened, open, reach, reason};
 use super::lookup::{has_failover, resolve};
+use super::written::{CountingStream, WriteCounter};
 use crate::config::Address;
 use dfs_core::source::ZOOKEEPER;
 use dfs_proto::link::{self, Link, MonitoredStream, monitored_endpoint};
@@ -38,6 +39,7 @@ pub struct WaitingConnector {
     limit: Option<Duration>,
     on_wait: fn(&str),
     state: Mutex<State>,
+    traffic: WriteCounter,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -58,7 +60,8 @@ struct AttemptError {
 impl WaitingConnector {
     /// `limit` replaces the default waits. `on_wait` receives a notice when a wait begins.
     pub fn new(server: Address, limit: Option<Duration>, on_wait: fn(&str)) -> WaitingConnector {
-        WaitingConnector { server, limit, on_wait, state: Mutex::default() }
+        let traffic = WriteCounter::default();
+        WaitingConnector { server, limit, on_wait, state: Mutex::default(), traffic }
     }
 
     /// Whether the address stands for several name servers.
@@ -82,6 +85,7 @@ impl WaitingConnector {
             let connector = shared.clone();
             async move {
                 let (wire, socket) = Box::pin(connector.open()).await?;
+                let wire = CountingStream::new(wire, connector.traffic.clone());
                 let stream = MonitoredStream::client(wire, socket, &Link::default(), silence);
                 io::Result::Ok(TokioIo::new(stream))
             }
@@ -117,13 +121,16 @@ impl WaitingConnector {
 
     fn limit(&self) -> Duration {
         let State { has_connected, has_found_leader, .. } = *self.state.lock();
+        // Any program may accept a TCP connection. With failover, `open` has received a reply.
+        let needs_reply = matches!(&self.server, Address::Tcp(host) if !has_failover(host));
+        let has_answered = has_connected && (!needs_reply || self.traffic.has_reply());
         let has_login = || match &self.server {
             Address::Tcp(hosts) => matches!(Identities::of_caller().find(hosts), Ok(Some(_))),
             _ => false,
         };
         match self.limit {
             Some(limit) => limit,
-            None if has_connected || has_found_leader || has_login() => WAIT_KNOWN,
+            None if has_answered || has_found_leader || has_login() => WAIT_KNOWN,
             None if self.has_failover() => WAIT_CLUSTER,
             None => WAIT_SINGLE,
         }

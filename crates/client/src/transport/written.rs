@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
@@ -15,6 +15,7 @@ pub(super) struct WriteCounter(Arc<Counts>);
 #[derive(Debug, Default)]
 struct Counts {
     written: AtomicU64,
+    has_reply: AtomicBool,
     /// The value of `written` at the last flush.
     flushed: watch::Sender<u64>,
 }
@@ -23,6 +24,11 @@ impl WriteCounter {
     /// The bytes written so far.
     pub(super) fn count(&self) -> u64 {
         self.0.written.load(Ordering::Acquire)
+    }
+
+    /// Whether the server has sent anything.
+    pub(super) fn has_reply(&self) -> bool {
+        self.0.has_reply.load(Ordering::Relaxed)
     }
 
     /// Returns when `count` bytes are written and flushed.
@@ -58,7 +64,12 @@ impl<C: AsyncRead + Unpin> AsyncRead for CountingStream<C> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_read(cx, buf)
+        let before = buf.filled().len();
+        let result = Pin::new(&mut self.inner).poll_read(cx, buf);
+        if buf.filled().len() > before {
+            self.written.0.has_reply.store(true, Ordering::Relaxed);
+        }
+        result
     }
 }
 

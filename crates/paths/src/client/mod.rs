@@ -132,9 +132,13 @@ async fn open_channel(address: Address, limit: Bandwidth) -> std::result::Result
 }
 
 fn unreachable(server: &str, why: &str) -> Failure {
+    let advice = transport::standby_hint(server, why).map_or_else(
+        || "Select another server with --server HOST:PORT".to_owned(),
+        |standby| format!("Check --server; {standby}"),
+    );
     Failure::new(format_args!("server {server}"), why)
         .fatal()
-        .hint("is dfs-server running there? Select another server with --server HOST:PORT")
+        .hint(format!("is dfs-server running there? {advice}"))
 }
 
 /// The failure of a change that is not repeated after a lost reply.
