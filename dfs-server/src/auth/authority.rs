@@ -197,6 +197,12 @@ pub fn subject_of(certificate: &CertificateDer<'_>) -> Result<(String, u64)> {
     subject.ok_or_else(|| FsError::new(Code::NotPermitted, "the certificate has no common name"))
 }
 
+/// The SHA-256 of a certificate's public key, as of [`Key::spki`].
+pub(super) fn key_digest_of(certificate: &CertificateDer<'_>) -> Option<[u8; 32]> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(dfs_tls::digest(&parsed.public_key().subject_public_key.data))
+}
+
 /// The expiry of a certificate in seconds since 1970.
 pub(super) fn expiry_of(certificate: &CertificateDer<'_>) -> Option<u64> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;

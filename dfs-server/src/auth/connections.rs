@@ -3,7 +3,9 @@
 use super::authority::{self, Kind};
 use super::host_users::HostUsers;
 use super::trust::RevocationList;
-use super::{Audit, AuthenticatedMember, Authenticator, Peer, Security, machine, now, owner};
+use super::{
+    Audit, AuthenticatedMember, Authenticator, Member, Peer, Security, machine, now, owner,
+};
 use crate::storage::disk;
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
@@ -57,6 +59,17 @@ impl Security {
             Ok(member) if member.until_when(&pin, now()).is_some() => {
                 return self.admit(member, &pin);
             }
+            Ok(member) if self.is_renewal(&member, chain) => {
+                let _exclusive = self.member_changes.lock();
+                // It may have been revoked meanwhile.
+                let mut member = self.members.get(&name)?;
+                if self.is_renewal(&member, chain) {
+                    member.add_certificate(&pin, until, now());
+                    self.members.put(&member)?;
+                    self.audit.note("renew", &name, "by another copy of this server");
+                }
+                return self.admit(member, &pin);
+            }
             _ if is_external() => {}
             Err(error) if error.code != Code::NotPermitted => return Err(error),
             Err(_) if self.members.is_suspended(&name) => {
@@ -80,6 +93,15 @@ impl Security {
         member.add_certificate(&pin, until, now());
         self.members.put(&member)?;
         self.admit(member, &pin)
+    }
+
+    /// Whether another holder of the CA key, such as a restored copy of this server, has renewed
+    /// the member's certificate. The client then has only that certificate.
+    fn is_renewal(&self, member: &Member, chain: &[CertificateDer<'_>]) -> bool {
+        let Some(certificate) = chain.first() else { return false };
+        let key = authority::key_digest_of(certificate);
+        key.is_some_and(|key| member.is_renewed_by(&Pin::of(certificate), &key, now()))
+            && self.ours.as_ref().is_some_and(|ours| ours.verifies(chain))
     }
 
     /// Starts a thread that closes the connections of revoked and expired members.

@@ -154,6 +154,25 @@ fn login_follows_its_file_system_to_other_addresses() {
 }
 
 #[test]
+fn regression_other_file_system_in_a_list_is_skipped() {
+    let (mut server, other) = (SecuredServer::new(), SecuredServer::new());
+    let laptop = server.user("laptop");
+    let list = format!("{},{}", other.address, server.address);
+    laptop.ok(&format!("login --server {list} {}", server.invite("laptop --root")));
+    laptop.ok("mkdir here");
+    let desk = server.invited("desk", "--root");
+    // No login is stored for these spellings.
+    let by_name = list.replace("127.0.0.1", "localhost");
+    for (user, list) in [(&laptop, &list), (&desk, &list), (&desk, &by_name)] {
+        assert_eq!(user.ok(&format!("ls --server {list}")), "here\n");
+    }
+    server.relocate();
+    let output = server.user("desk").fails(&format!("ls --server {list}"));
+    let rejection = format!("{}: it is not the server that invited you", other.address);
+    assert!(output.contains("connection refused") && output.contains(&rejection), "{output}");
+}
+
+#[test]
 fn new_login_of_a_revoked_member_replaces_the_one_at_another_address() {
     let server = SecuredServer::new();
     let laptop = server.invited("laptop", "--root");
@@ -224,11 +243,8 @@ fn failed_login_reports_the_cause_in_one_line() {
     user.ok(&format!("login {line}"));
 }
 
-/// A certificate that is past a third of its lifetime is replaced with a new one.
-#[test]
-fn certificate_is_renewed_in_time() {
-    let server = SecuredServer::new();
-    let user = server.invited("old", "--host --root");
+/// Gives the member `old` a certificate that is past a third of its lifetime, and returns it.
+fn age_certificate(server: &SecuredServer, user: &User<'_>) -> Vec<u8> {
     let file = |name: &str| user.identities.join(&server.address).join(name);
     let security = server.base_dir.join("data/security");
     let authority = KeyPair::try_from(std::fs::read(security.join("authority.key")).unwrap());
@@ -249,9 +265,45 @@ fn certificate_is_renewed_in_time() {
     json["certificates"] = serde_json::json!([[dfs_tls::Pin::of(&old).to_string(), until]]);
     std::fs::write(&member, json.to_string()).unwrap();
     std::fs::write(file("client.crt"), &old).unwrap();
+    old.to_vec()
+}
+
+#[test]
+fn regression_certificate_renewed_by_a_copy_of_the_server_stays_valid() {
+    let server = SecuredServer::new();
+    let user = server.invited("old", "--host --root");
+    let old = age_certificate(&server, &user);
+    let base_dir = World::without_server().base_dir;
+    administer(&base_dir, "secure");
+    let script = format!(
+        "cd {}/data; rm -r security; cp -a \"$OLDPWD/data/security\" .",
+        base_dir.display()
+    );
+    assert_eq!(run(&mut server.shell(&script)).code, 0);
+    let address = dfs_fixtures::free_address().to_string();
+    let _copy = World { server: serve_at(&base_dir, &address, ""), base_dir };
+    user.ok(&format!("ls --server {address}"));
+    let renewed = std::fs::read(user.identities.join(&server.address).join("client.crt"));
+    assert_ne!(renewed.unwrap(), old);
+    user.ok("ls");
+
+    // A new member of that name has another key.
+    administer(&server.base_dir, "revoke old");
+    assert!(user.fails("ls").contains("was revoked"));
+    server.user("successor").ok(&format!("login {}", server.invite("old --host --root")));
+    assert!(user.fails("ls").contains("was revoked or replaced"));
+}
+
+/// A certificate that is past a third of its lifetime is replaced with a new one.
+#[test]
+fn certificate_is_renewed_in_time() {
+    let server = SecuredServer::new();
+    let user = server.invited("old", "--host --root");
+    let file = |name: &str| user.identities.join(&server.address).join(name);
+    let old = age_certificate(&server, &user);
     user.ok("ls");
     let new = std::fs::read(file("client.crt")).unwrap();
-    assert_ne!(new, old.to_vec());
+    assert_ne!(new, old);
     user.ok("ls");
     assert_eq!(
         std::fs::read(file("client.crt")).unwrap(),

@@ -183,6 +183,16 @@ impl Member {
         counting.filter_map(|(pin, _)| hex::decode(pin.as_bytes()))
     }
 
+    /// Whether a certificate of this CA is an unrecorded renewal: it is for the key that redeemed
+    /// the invitation, and the member still has access. `key` is the SHA-256 of its key.
+    pub(crate) fn is_renewed_by(&self, pin: &Pin, key: &[u8; 32], now: u64) -> bool {
+        let pin = pin.to_string();
+        self.invitation.as_ref().is_some_and(|invited| invited.key == Some(text(key)))
+            && !self.revoked
+            && self.certified(now).next().is_some()
+            && self.certificates.iter().all(|(own, _)| *own != pin)
+    }
+
     /// Adds a certificate, and drops expired ones and the oldest beyond the limit.
     pub fn add_certificate(&mut self, pin: &Pin, until: u64, now: u64) {
         self.certificates.retain(|(_, until)| *until > now);
