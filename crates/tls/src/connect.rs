@@ -155,6 +155,9 @@ fn describe_handshake_error(error: io::Error) -> io::Error {
         )) => {
             (io::ErrorKind::Other, "its certificate is expired or not yet valid: check both clocks")
         }
+        Some(rustls::Error::InvalidCertificate(NotValidForNameContext { presented, .. })) if matches!(&presented[..], [name] if name.contains(&format!("\"{STORE_NAME}\""))) => {
+            (io::ErrorKind::PermissionDenied, "it is a file store, not a name server")
+        }
         Some(rustls::Error::InvalidCertificate(
             NotValidForName | NotValidForNameContext { .. },
         )) => (io::ErrorKind::PermissionDenied, "its certificate is for another host"),

@@ -7,8 +7,8 @@
 use super::Replicas;
 use crate::clock::Clock;
 use crate::coordination::Key;
-use dfs_core::Result;
 use dfs_core::stores::{MAINTENANCE_MAX, Maintenance};
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::MaintenanceWindow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,11 +55,23 @@ impl StoreLists {
         registry.addresses().contains(store) || registry.absent().contains(store)
     }
 
+    /// The error for an unknown address. It names the known stores, including those that are down.
+    fn unknown(&self, store: &str) -> FsError {
+        let registry = self.replicas.registry();
+        let mut known = BTreeSet::from_iter(registry.addresses().iter().cloned());
+        known.extend(registry.absent().iter().cloned());
+        let list = match known.is_empty() || known.contains(store) {
+            true => String::new(),
+            false => format!("; the stores are {}", Vec::from_iter(known).join(", ")),
+        };
+        FsError::new(Code::NotFound, format!("there is no file store {store}{list}"))
+    }
+
     pub(super) async fn drain(&self, store: &str, undo: bool) -> Result<()> {
         let _alone = self.written.lock().await;
         let mut draining = self.replicas.registry().draining.clone();
         if !draining.remove(store) && !self.knows(store) {
-            fail!(NotFound, "there is no file store {store}");
+            return Err(self.unknown(store));
         }
         draining.extend((!undo).then(|| store.to_owned()));
         self.replicas.oracle.set_stores(Key::Draining, &draining).await?;
@@ -84,7 +96,7 @@ impl StoreLists {
         let mut windows = self.replicas.registry().maintenance.clone();
         let is_new = windows.0.remove(store).is_none();
         if is_new && !(self.replicas.is_shared() && self.knows(store)) {
-            fail!(NotFound, "there is no file store {store}");
+            return Err(self.unknown(store));
         }
         if let Some(duration) = duration {
             // Stopping this store too could take the last replica of some data offline.

@@ -1,6 +1,7 @@
 //! `dfs stores`: the file stores of a cluster.
 
 use crate::args::Table;
+use crate::same_server::overlap;
 use clap::{Args, Subcommand};
 use dfs_core::stores::MAINTENANCE_MAX;
 use dfs_core::time::Timestamp;
@@ -10,6 +11,8 @@ use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::json;
 use dfs_proto::v1::{RebalanceProgress, StoresRep};
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// `dfs stores`
@@ -53,10 +56,11 @@ fn downtime(typed: &str) -> std::result::Result<Duration, String> {
 /// Lists the stores, drains one, or sets its maintenance.
 pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     if let Some(Action::Drain { store, undo }) = &args.action {
-        return drain(client, store, *undo).await;
+        return drain(client, &Box::pin(registered(client, store)).await, *undo).await;
     }
     if let Some(Action::Maintenance { store, time, undo }) = &args.action {
-        client.admin().set_maintenance(store, (!undo).then_some(*time)).await?;
+        let store = Box::pin(registered(client, store)).await;
+        client.admin().set_maintenance(&store, (!undo).then_some(*time)).await?;
         if !undo && client.admin().stores().await.is_ok_and(|stores| stores.replicas == 1) {
             eprintln!(
                 "dfs: warning: with one replica, the data of a store is unavailable while it is down"
@@ -106,6 +110,23 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
         out.line(&line)?;
     }
     out.flush()
+}
+
+/// The address under which a store is registered. If not exactly one store has the same IP address
+/// and port, `typed` is returned for the server to judge.
+async fn registered(client: &Client, typed: &str) -> String {
+    let stores = client.admin().stores().await.unwrap_or_default();
+    let up = stores.stores.into_iter().map(|store| store.address);
+    let known = BTreeSet::from_iter(up.chain(stores.maintenance.into_iter().map(|it| it.store)));
+    if known.contains(typed) || typed.contains(',') {
+        return typed.to_owned();
+    }
+    let matches = join_all(known.iter().map(|address| overlap(typed, address))).await;
+    let mut same = known.into_iter().zip(matches).filter(|(_, is_same)| *is_same);
+    match (same.next(), same.next()) {
+        (Some((address, _)), None) => address,
+        _ => typed.to_owned(),
+    }
 }
 
 async fn drain(client: &Client, store: &str, undo: bool) -> Result<()> {

@@ -174,3 +174,27 @@ fn revoked_store_is_given_up_with_a_warning_and_joins_again_as_its_log_says() {
     store.server = serve_at(&store.base_dir, &address, &options);
     until("the cluster is healthy", || run(&mut cluster.names.dfs("health")).code == 0);
 }
+
+#[test]
+fn regression_store_is_recognized_by_its_address_in_any_spelling() {
+    for secured in [false, true] {
+        let cluster = Cluster::start(World::without_server(), "all", secured);
+        let stores = cluster.names.ok("stores");
+        let mut addresses = stores.split_whitespace().filter(|it| it.starts_with("127.0.0.1:"));
+        let store = addresses.find(|it| *it != cluster.address).unwrap();
+        for command in ["ls", "status", "stores"] {
+            let output = cluster.names.fails(&format!("{command} --server {store}"));
+            assert!(output.contains("this address is a file store"), "{command}: {output}");
+        }
+        let by_name = store.replace("127.0.0.1", "localhost");
+        let output = run(&mut cluster.names.dfs(&format!("stores drain {by_name}")));
+        assert!(output.code == 0 && !output.stderr.contains("is down"), "{output:?}");
+        let stores = cluster.names.ok("stores");
+        assert!(
+            stores.lines().any(|it| it.starts_with("drain") && it.ends_with(store)),
+            "{stores}"
+        );
+        let output = cluster.names.fails("stores drain localhost:1");
+        assert!(output.contains("the stores are ") && output.contains(store), "{output}");
+    }
+}

@@ -45,8 +45,10 @@ impl StoreService {
     pub fn routes(self) -> Routes {
         let server = FileStoreServer::new(self).max_decoding_message_size(MESSAGE_MAX);
         let (memory, server) = (RequestMemory::default(), BypassCodec::new(server, "Create"));
-        Routes::new(Bounded::new(&memory, FieldLimit::REQUEST, server))
-            .add_service(super::reflection())
+        let routes = Routes::new(Bounded::new(&memory, FieldLimit::REQUEST, server))
+            .add_service(super::reflection());
+        let other = |uri: axum::http::Uri| async move { super::gate::not_at_store(uri.path()) };
+        routes.into_axum_router().fallback(other).into()
     }
 }
 

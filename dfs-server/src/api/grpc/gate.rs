@@ -6,6 +6,7 @@ use crate::auth::{Peer, StoreRole};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response};
+use dfs_core::{Code, FsError};
 use dfs_proto::status;
 use std::convert::Infallible;
 use tonic::service::Routes;
@@ -30,6 +31,9 @@ impl StoreService {
             let (keeper, routes) = (keeper.clone(), routes.clone());
             async move {
                 let (peer, path) = (Peer::of(request.extensions()), request.uri().path());
+                if is_for_name_server(path) {
+                    return Ok(not_at_store(path));
+                }
                 let may = match (peer.may_call(path), peer.at_store()) {
                     (Err(error), _) => Err(error),
                     // The handler checks the client's capability once it knows the object.
@@ -43,6 +47,23 @@ impl StoreService {
             }
         });
         Routes::from(Router::new().fallback_service(serve))
+    }
+}
+
+/// Whether a client's call is meant for a name server. A registering store recognizes another store
+/// by the status for an unknown call.
+fn is_for_name_server(path: &str) -> bool {
+    let is_client_call = |call: &str| !call.starts_with("NameServer/Register");
+    path.strip_prefix("/dfs.v1.")
+        .is_some_and(|it| !it.starts_with("FileStore/") && is_client_call(it))
+}
+
+/// The reply of a file store to a call of a service that it does not have.
+pub(super) fn not_at_store(path: &str) -> Response<tonic::body::Body> {
+    let text = "this address is a file store: use the address of a name server";
+    match is_for_name_server(path) {
+        true => status::refused(&FsError::new(Code::NotPermitted, text)).into_http(),
+        false => status::unknown_call().into_http(),
     }
 }
 

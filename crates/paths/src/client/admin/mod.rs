@@ -98,8 +98,12 @@ impl Admin<'_> {
 
 fn store_failure(store: &str, error: &FsError) -> Failure {
     match error.code {
-        Code::NotFound => Failure::new(store, "no file store has this address")
-            .hint("`dfs stores` lists the addresses"),
+        Code::NotFound => {
+            let known =
+                error.message.split_once("; ").map(|(_, it)| crate::text::safe(it.as_bytes()));
+            Failure::new(store, "no file store has this address")
+                .hint(known.unwrap_or("`dfs stores` lists the addresses".into()))
+        }
         Code::Busy => Failure::new(store, &error.message).hint("`dfs stores` shows the progress"),
         _ => Failure::of_server(store, error),
     }
