@@ -67,7 +67,7 @@ sections! { |o, text|
         /// already has a login.
         "invite=LINE" => o.invitation = Some(value::invitation(text)?);
         /// The source names ZooKeeper servers (`zk1,zk2,zk3:/`), which locate the
-        /// [leader](../admin/cluster.md#failover).
+        /// [leader](../admin/cluster.md#failover). The mount table shows it as `zookeeper://...`.
         "oracle=zookeeper[/PATH]" => o.oracle = Some(value::zookeeper_path(text)?);
         /// With `krb5`, authenticate with the mounting user's
         /// [Kerberos](../admin/security.md#kerberos) ticket, as `dfs login --krb5` does.
