@@ -148,7 +148,7 @@ impl Rpc {
             self.metrics.sent(Verb::CreateObject);
             self.metrics.sent_bytes.add(bytes.len() as u64);
             let begun = Instant::now();
-            let written = match transfer.is_direct(attempts.is_at_stores) {
+            let written = match transfer.is_direct_write(attempts.is_at_stores) {
                 true => {
                     let wanted = self.object_access(caller, name.ino, name);
                     let writing = Box::pin(self.stores.create(&wanted, bytes.clone()));

@@ -2,7 +2,8 @@
 //!
 //! An object normally goes directly to or from the file stores. If that fails while a store that the
 //! name server uses does not answer this client, the name server relays it. After one such success
-//! all objects are relayed, until one of those stores answers again or the relay fails.
+//! all objects are relayed, until one of those stores answers again or the relay fails. A new
+//! object is also relayed if the client reaches too few stores for all its replicas.
 
 use super::stores::Stores;
 use dfs_core::extent::ObjectName;
@@ -53,6 +54,8 @@ pub(super) struct Transfer<'a> {
     is_relayed: bool,
     /// The last attempt was direct, and an unreachable store may explain its failure.
     wants_relay: bool,
+    /// This attempt is relayed although a direct one may work, so it decides nothing for others.
+    is_for_replicas: bool,
     failures: u32,
 }
 
@@ -69,8 +72,18 @@ impl StoreAccess {
         state.last_id += 1;
         let id = state.last_id;
         state.transfers.insert(id, Progress { file, name, error: None });
-        let (has_stores, is_relayed, wants_relay, failures) = Default::default();
-        Transfer { access: self, stores, names, id, has_stores, is_relayed, wants_relay, failures }
+        let (has_stores, is_relayed, wants_relay, is_for_replicas, failures) = Default::default();
+        Transfer {
+            access: self,
+            stores,
+            names,
+            id,
+            has_stores,
+            is_relayed,
+            wants_relay,
+            is_for_replicas,
+            failures,
+        }
     }
 
     /// What the transfers in flight wait for, one entry for each file.
@@ -123,6 +136,15 @@ impl Transfer<'_> {
         !self.is_relayed
     }
 
+    /// Like [`is_direct`](Self::is_direct), for a new object. If the relay has failed, the object
+    /// goes to the stores that answer, and repair creates its other replicas.
+    pub(super) fn is_direct_write(&mut self, has_stores: bool) -> bool {
+        self.is_for_replicas =
+            self.is_direct(has_stores) && self.failures == 0 && self.stores.lacks_replicas();
+        self.is_relayed |= self.is_for_replicas;
+        !self.is_relayed
+    }
+
     /// Runs a direct attempt. It fails with `Retry` as soon as another transfer has begun the relay.
     pub(super) async fn direct(&self, attempt: impl Future<Output = Result<()>>) -> Result<()> {
         tokio::select! {
@@ -150,7 +172,7 @@ impl Transfer<'_> {
         self.wants_relay = false;
         match result {
             Err(error) if is_outage => Err(self.record_outage(error, &unreachable)),
-            Ok(()) if is_fallback => {
+            Ok(()) if is_fallback && !self.is_for_replicas => {
                 self.access.begin_relay(unreachable);
                 Ok(())
             }

@@ -59,8 +59,8 @@ impl StoreList {
         ranked(&self.stores, key_of(name, self.rep.width))
     }
 
-    fn is_fresh(&self) -> bool {
-        let is_complete = self.stores.len() >= self.rep.replicas.max(1) as usize;
+    fn is_fresh(&self, reaches_enough: bool) -> bool {
+        let is_complete = reaches_enough && self.stores.len() >= self.rep.replicas.max(1) as usize;
         let lifetime = if is_complete { FRESH } else { FRESH_IF_INCOMPLETE };
         !self.stores.is_empty() && self.requested_at.is_some_and(|at| at.elapsed() < lifetime)
     }
@@ -121,7 +121,9 @@ impl Stores {
 
     /// Fetches the store list if it is missing or expired.
     pub(super) async fn refresh(&self, names: &Channel) -> Result<()> {
-        if self.known.lock().is_fresh() {
+        // A store that does not answer this client may be down for everyone by now.
+        let is_complete = !self.lacks_replicas();
+        if self.known.lock().is_fresh(is_complete) {
             return Ok(());
         }
         let mut names = NameServerClient::new(names.clone());
@@ -202,6 +204,19 @@ impl Stores {
             return BTreeSet::new();
         }
         self.known.lock().working().filter(|store| silent.contains(store)).cloned().collect()
+    }
+
+    /// Whether a direct write would create fewer replicas than one by the name server.
+    pub(super) fn lacks_replicas(&self) -> bool {
+        let unreachable = self.unreachable();
+        if unreachable.is_empty() {
+            return false;
+        }
+        let known = self.known.lock();
+        let writable = known.rep.stores.iter().filter(|it| it.weight > 0 && it.fault.is_empty());
+        let (cut_off, reached): (Vec<_>, Vec<_>) =
+            writable.partition(|store| unreachable.contains(&store.address));
+        !cut_off.is_empty() && reached.len() < known.rep.replicas as usize
     }
 
     /// The stores that have failed this client or the name server, or are absent.
