@@ -14,8 +14,6 @@ pub fn check(name: &str, ok: bool, found: String, hint: Option<&str>) -> HealthC
 
 /// The checks `access`, `changes` and `space`.
 pub fn of_status(status: &StatusRep) -> [HealthCheck; 3] {
-    let (free, total) = (status.available_bytes, status.total_bytes);
-    let full = free < total / SPACE_PART;
     [
         check(
             "access",
@@ -33,11 +31,16 @@ pub fn of_status(status: &StatusRep) -> [HealthCheck; 3] {
             },
             status.recovering.then_some("the grace period after a restart ends within 15 s"),
         ),
-        check(
-            "space",
-            !full,
-            format!("{} free of {}", size::format(free), size::format(total)),
-            full.then_some("`dfs df` and `dfs du /` show what uses the space"),
-        ),
+        space(status.available_bytes, status.total_bytes),
     ]
+}
+
+fn space(free: u64, total: u64) -> HealthCheck {
+    if total == 0 {
+        let found = "not known yet: no file store has reported any".into();
+        return HealthCheck { warning: true, ..check("space", true, found, None) };
+    }
+    let full = free < total / SPACE_PART;
+    let found = format!("{} free of {}", size::format(free), size::format(total));
+    check("space", !full, found, full.then_some("`dfs df` and `dfs du /` show what uses the space"))
 }

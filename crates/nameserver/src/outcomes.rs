@@ -23,6 +23,14 @@ pub enum Task {
     Repair,
     /// An update of the copy of the metadata in the file stores.
     MetadataCopy,
+    /// A pass over the garbage queue, or the bookkeeping before it.
+    Collection,
+    /// An audit of all objects, or a review of the quarantine.
+    Audit,
+    /// The deletion of surplus replicas and obsolete metadata records.
+    SurplusDeletion,
+    /// An attempt to raise `minver`.
+    VersionRenewal,
 }
 
 /// The outcomes of all tasks.

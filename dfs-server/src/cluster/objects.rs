@@ -77,21 +77,12 @@ impl Replicated for Replicas {
     }
 
     fn redundant_space(&self) -> Space {
-        let stores = self.registry().infos();
-        let is_fit = |store: &v1::StoreInfo| !store.draining && store.fault.is_empty();
-        // Otherwise writers still try the impaired stores, and nothing can replace them.
-        let has_spares = stores.iter().filter(|store| is_fit(store)).count() >= self.plan.replicas;
-        let load = |(info, free): (&v1::StoreInfo, u64)| {
-            let is_leaving = info.draining || has_spares && !is_fit(info);
-            Load {
-                store: Store { is_leaving, ..store_from(info) },
-                stored: info.stored_bytes,
-                free,
-            }
-        };
-        let loads = stores.iter().zip(super::unmetered::all_free_bytes(&stores)).map(load);
-        let Capacity { used, free, .. } = capacity(&Vec::from_iter(loads), self.plan.replicas);
-        Space { total: used.saturating_add(free), free, available: free }
+        let registry = self.registry();
+        redundant_space(registry.infos(), registry.last_reports(), self.plan.replicas)
+    }
+
+    fn check_space_known(&self) -> Result<()> {
+        self.knows_space()
     }
 
     fn stripes(&self) -> Stripes {
@@ -226,6 +217,35 @@ impl Replicas {
     }
 }
 
+/// The space in which data gets all its replicas. `absent` are the last reports of the stores that
+/// are down.
+fn redundant_space(
+    mut stores: Vec<v1::StoreInfo>,
+    absent: Vec<v1::StoreInfo>,
+    replicas: usize,
+) -> Space {
+    let capacity_of = |stores: &[v1::StoreInfo], is_leaving: &dyn Fn(&v1::StoreInfo) -> bool| {
+        let load = |(info, free): (&v1::StoreInfo, u64)| Load {
+            store: Store { is_leaving: is_leaving(info), ..store_from(info) },
+            stored: info.stored_bytes,
+            free,
+        };
+        let loads = stores.iter().zip(super::unmetered::all_free_bytes(stores)).map(load);
+        capacity(&Vec::from_iter(loads), replicas)
+    };
+    let is_unfit = |store: &v1::StoreInfo| store.draining || !store.fault.is_empty();
+    let fit = stores.iter().filter(|store| !is_unfit(store)).count();
+    let Capacity { mut used, mut free, .. } = capacity_of(&stores, &is_unfit);
+    if fit < replicas {
+        // Nothing can replace the other stores, so new data needs room on them when they return.
+        stores.extend(absent);
+        let all = capacity_of(&stores, &|store| store.draining);
+        // Without a working store, writes wait for one. They do not lack space.
+        (used, free) = (all.used, if fit == 0 { all.free } else { free.min(all.free) });
+    }
+    Space { total: used.saturating_add(free), free, available: free }
+}
+
 /// Reads a part of an object, or all of it, from one store.
 async fn read_from(peers: &Peers, store: &str, name: &str, part: Option<Range>) -> Result<Bytes> {
     // In a request, length 0 means "to the end".
@@ -246,4 +266,22 @@ async fn read_from(peers: &Peers, store: &str, name: &str, part: Option<Range>) 
     let wanted = part.unwrap_or(Range::new(0, whole));
     require!(wanted.end <= whole, Invalid, "{len} bytes at {off} of object {name} of {whole}");
     (bytes.len() as u64 == wanted.len()).then_some(bytes).ok_or_else(interrupted)
+}
+
+#[test]
+fn regression_store_that_is_down_never_raises_the_free_space() {
+    let store = |host: &str, free_bytes, fault: &str| v1::StoreInfo {
+        address: format!("{host}:1"),
+        stored_bytes: 10,
+        free_bytes,
+        fault: fault.into(),
+        ..v1::StoreInfo::default()
+    };
+    let free = |stores: &[_], absent: &[_]| redundant_space(stores.into(), absent.into(), 3).free;
+    let (up, small) = (["a", "b", "c"].map(|host| store(host, 90, "")), [store("d", 20, "")]);
+    assert_eq!(free(&up[..2], &small), 20, "its replicas need room when it returns");
+    assert_eq!(free(&up, &small), 90, "another store takes its replicas");
+    let silent = ["c", "d"].map(|host| store(host, 90, "it does not answer"));
+    assert_eq!(free(&[&up[..2], &silent].concat(), &[]), 90, "only two stores take data");
+    assert_eq!(free(&[], &up), 90, "an outage is not a full disk");
 }

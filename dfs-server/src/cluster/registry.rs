@@ -78,6 +78,10 @@ pub struct StoreRegistry {
     members: BTreeMap<String, Member>,
     /// Members under the previous leader that have not registered yet.
     awaited: BTreeSet<String>,
+    /// Members under the previous leader that are in their first registration with this one.
+    inherited: BTreeSet<String>,
+    /// The last reports of absent stores.
+    last_reports: BTreeMap<String, StoreInfo>,
     /// Stores that are not registered and may hold replicas.
     absent: BTreeSet<String>,
     /// Stores that are being drained.
@@ -118,6 +122,7 @@ impl StoreRegistry {
     pub fn give_up(&mut self, address: &str) {
         self.absent.remove(address);
         self.awaited.remove(address);
+        self.last_reports.remove(address);
         self.faults.remove(address);
     }
 
@@ -199,8 +204,27 @@ impl StoreRegistry {
         self.registering().any(|store| self.awaited.contains(store))
     }
 
+    /// The members under the previous leader that have not registered with this one.
+    pub(super) fn awaited(&self) -> &BTreeSet<String> {
+        &self.awaited
+    }
+
+    /// The members under the previous leader whose first lists are arriving.
+    pub(super) fn inherited_listing(&self) -> impl Iterator<Item = &String> {
+        self.listing().filter(|store| self.inherited.contains(*store))
+    }
+
+    /// The last reports of the absent stores that are expected back.
+    pub(super) fn last_reports(&self) -> Vec<StoreInfo> {
+        let staying = self.last_reports.values().filter(|it| !self.draining.contains(&it.address));
+        staying.cloned().collect()
+    }
+
     /// Adds a store.
     pub fn enter(&mut self, info: StoreInfo, now: BootTime) {
+        if self.awaited.contains(&info.address) {
+            self.inherited.insert(info.address.clone());
+        }
         self.changed = now;
         self.give_up(&info.address);
         self.members.insert(info.address.clone(), Member::new(info, now));
@@ -301,11 +325,13 @@ impl StoreRegistry {
     /// A store is no longer registered. It counts as absent unless it was drained completely.
     pub fn leave(&mut self, address: &str) {
         self.listings.remove(address);
+        self.inherited.remove(address);
         if let Some(member) = self.members.remove(address)
             && (member.info.copies > 0 || !self.draining.contains(address))
         {
             self.absent.insert(address.to_owned());
-            self.faults.insert(address.to_owned(), member.info.fault);
+            self.faults.insert(address.to_owned(), member.info.fault.clone());
+            self.last_reports.insert(address.to_owned(), member.info);
         }
     }
 

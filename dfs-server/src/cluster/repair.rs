@@ -111,7 +111,8 @@ impl Cluster {
             }
             if renewed.elapsed() >= timers().renewal {
                 renewed = Instant::now();
-                Box::pin(renewer.renew()).await.unwrap_or_else(|error| log(&error));
+                let error = Box::pin(renewer.renew()).await.inspect_err(log).err();
+                server.activity.outcomes.record(Task::VersionRenewal, self.now(), error.as_ref());
             }
         }
     }
@@ -152,6 +153,10 @@ impl Cluster {
             missing += self.check(page, &mut progress).await?;
         }
         self.missing.store(missing as u64, Ordering::Relaxed);
+        if progress.pending == 0 {
+            // A deletion that has failed earlier is no longer needed.
+            self.server.activity.outcomes.record(Task::SurplusDeletion, self.now(), None);
+        }
         if progress.created > 0 {
             tracing::info!(made = progress.created, "created replicas");
         }

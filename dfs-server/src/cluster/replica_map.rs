@@ -25,6 +25,8 @@ use tonic::{Response, Status};
 
 /// Every request to a store gets at least this long.
 const FIRST_WAIT: Duration = Duration::from_millis(2500);
+/// A new leader waits this long for all stores before it reports the space of some.
+const SPACE_WAIT: Duration = Duration::from_secs(5);
 /// Most recently written names that are remembered; a full pass follows if there are more.
 pub(super) const RECENT_MAX: usize = 100_000;
 
@@ -176,6 +178,25 @@ impl Replicas {
         }
         let text = format!("only {count} of {expected} file stores have registered");
         Err(FsError::new(Code::Grace(RETRY_DELAY), text))
+    }
+
+    /// The stores of the previous leader whose state is not known yet: they still have time to
+    /// register, or their first lists are arriving.
+    pub(crate) fn pending_stores(&self) -> BTreeSet<String> {
+        let (is_waiting, registry) = (self.is_ready().is_err(), self.registry());
+        let awaited = registry.awaited().iter().filter(|_| is_waiting);
+        awaited.chain(registry.inherited_listing()).cloned().collect()
+    }
+
+    /// Fails with `Grace` while a new leader lacks the figures of its stores. One store that stays
+    /// down delays the figures of the others only briefly.
+    pub(super) fn knows_space(&self) -> Result<()> {
+        let waited = self.connection.get().map(|connection| self.now().since(connection.since));
+        let is_known = {
+            let registry = self.registry();
+            registry.awaited().is_empty() || registry.count() > 0 && waited >= Some(SPACE_WAIT)
+        };
+        if is_known { Ok(()) } else { self.is_ready() }
     }
 
     /// Like [`Replicas::is_ready`], and also fails while the list of a registered store is

@@ -6,11 +6,12 @@
 use super::store_client::StoreClient;
 use super::table::{Holders, held};
 use super::{Replicas, TIMEOUT};
+use crate::outcomes::Task;
 use crate::storage::objects::{Depth, ObjectStore};
 use crate::timers::timers;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::stores::{newest, required_replicas};
-use dfs_core::{BootTime, Code, Result};
+use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,14 +74,14 @@ impl SurplusDropper {
         }
         let (mut unanswered, now) = (self.unanswered.lock().await, self.replicas.now());
         unanswered.retain(|_, since| now.since(*since) < timers().full_repair());
-        let mut confirmed = BTreeMap::<String, usize>::new();
+        let (mut confirmed, mut failure) = (BTreeMap::<String, usize>::new(), None);
         for (store, mut copies) in staying {
             copies.retain(|copy| !unanswered.contains_key(&(store.clone(), copy.name.clone())));
             match self.confirm(&store, &copies, &leaving).await {
                 Ok(names) => {
                     names.into_iter().for_each(|name| *confirmed.entry(name).or_default() += 1)
                 }
-                Err(error) => tracing::info!(store, %error, "cannot confirm replicas"),
+                Err(error) => failure = Some(logged("confirm", &store, &error)),
             }
         }
         let (required, mut left) = (self.required_replicas(), 0);
@@ -95,12 +96,14 @@ impl SurplusDropper {
         }
         for (store, names) in dropping {
             if let Err(error) = self.client.drop_replicas(&store, &names).await {
-                tracing::info!(store, %error, "cannot drop replicas");
+                failure = Some(logged("drop", &store, &error));
                 left += names.len();
                 let now = self.replicas.now();
                 unanswered.extend(names.into_iter().map(|name| ((store.clone(), name), now)));
             }
         }
+        let outcomes = &self.client.server.activity.outcomes;
+        outcomes.record(Task::SurplusDeletion, self.replicas.now(), failure.as_ref());
         Ok(left)
     }
 
@@ -157,4 +160,10 @@ impl SurplusDropper {
         }
         Ok(intact)
     }
+}
+
+/// Logs a failed request, and returns an error that names the store.
+fn logged(verb: &str, store: &str, error: &FsError) -> FsError {
+    tracing::info!(store, %error, "cannot {verb} replicas");
+    FsError::new(error.code, format!("cannot {verb} replicas on {store}: {}", error.message))
 }

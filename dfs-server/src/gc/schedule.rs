@@ -3,6 +3,7 @@
 use super::garbage::Pass;
 use super::{Collector, Counts, Report, Request};
 use crate::nameserver::committer::Garbage;
+use crate::outcomes::Task;
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
@@ -83,6 +84,10 @@ impl Collector {
         }
     }
 
+    fn record(&self, task: Task, error: Option<&FsError>) {
+        self.server.activity.outcomes.record(task, self.server.clock.now(), error);
+    }
+
     /// Fails if a pass has left garbage that is due and not held.
     fn check_complete(&self, pass: Pass) -> Result<Pass> {
         if let Some((cause, remedy)) = self.obstacle() {
@@ -99,6 +104,7 @@ impl Collector {
     async fn step(&self, schedule: &mut Schedule, wanted: Option<Garbage>) -> Result<Pass> {
         let (activity, began) = (&self.server.activity, Instant::now());
         let is_urgent = wanted.is_some();
+        let failed = |error: &FsError| self.record(Task::Collection, Some(error));
         let mut suspects = self.state.lock().await;
         if activity.take_garbage() {
             let due = schedule.garbage_earliest.max(began + self.garbage_delay());
@@ -108,17 +114,23 @@ impl Collector {
             schedule.audit = schedule.audit.min(schedule.audit_earliest);
         }
         if activity.take_changed() {
-            self.checkpoint().await?;
+            self.checkpoint().await.inspect_err(failed)?;
         }
         self.is_ready()?;
-        self.queue_abandoned(&self.server.uploads.take_ended_uploads()).await?;
+        self.queue_abandoned(&self.server.uploads.take_ended_uploads())
+            .await
+            .inspect_err(failed)?;
         let is_short = schedule.garbage.is_some() && self.storage.is_space_short();
         let mut pass = Pass::default();
         if !self.may_delete() {
             // Whatever allows deletion again requests a collection.
             schedule.garbage = None;
         } else if is_urgent || is_short || schedule.garbage.is_some_and(|due| due <= began) {
-            pass = self.collect_garbage(wanted == Some(Garbage::All) || is_short, false).await?;
+            let is_early = wanted == Some(Garbage::All) || is_short;
+            pass = self.collect_garbage(is_early, false).await.inspect_err(failed)?;
+            let text = format!("cannot delete {} of the queued objects", pass.failed);
+            let error = (pass.failed > 0).then(|| FsError::new(Code::Io, text));
+            self.record(Task::Collection, error.as_ref());
             let pause = (began.elapsed() * DUTY).min(timers().collection).max(RECHECK);
             if self.mirror().is_some() && pass.removed.objects > 0 {
                 schedule.garbage_earliest = Instant::now() + timers().bucket_deletions();
@@ -127,6 +139,8 @@ impl Collector {
                 schedule.garbage_earliest.max(Instant::now() + remaining.max(pause))
             };
             schedule.garbage = pass.next_due.map(due);
+        } else if schedule.garbage.is_none() {
+            self.record(Task::Collection, None);
         }
         if schedule.audit <= began && !is_urgent {
             let audited = self.audit(&mut suspects, Request::default()).await;
@@ -138,10 +152,12 @@ impl Collector {
             schedule.review = Instant::now() + timers().audit();
             schedule.audit_earliest = Instant::now() + began.elapsed() * DUTY;
             schedule.audit = (Instant::now() + interval).max(schedule.audit_earliest);
+            self.record(Task::Audit, audited.as_ref().err());
             audited?;
         } else if schedule.review <= began && !is_urgent {
             schedule.review = began + timers().audit();
-            self.review_quarantine(Request::default(), &mut Report::default()).await?;
+            let reviewed = self.review_quarantine(Request::default(), &mut Report::default()).await;
+            reviewed.inspect_err(|error| self.record(Task::Audit, Some(error)))?;
         }
         Ok(pass)
     }

@@ -69,6 +69,8 @@ pub struct Scan {
     pub began: Instant,
     /// Objects whose intact replicas span fewer failure domains than they should.
     pub(super) in_shared_domains: u64,
+    /// Whether it began before the stores of the previous leader had registered.
+    pub(super) is_provisional: bool,
     took: Duration,
     replica_summary: ReplicaSummary,
 }
@@ -141,18 +143,21 @@ impl Monitor {
         wait: Duration,
     ) -> Option<Arc<Scan>> {
         let requested = Instant::now();
+        let has_pending_stores = || cluster.is_some_and(|it| !it.pending_stores().is_empty());
         let is_current = |scan: &Arc<Scan>| {
             let is_slow = scan.took * WAIT_FACTOR >= wait;
             let is_reusable = is_slow && scan.began.elapsed() < scan.took * REUSE_FACTOR;
             // A scan that has waited for a store says nothing about the cost of the next one.
             let is_complete = scan.report.as_ref().is_ok_and(|it| it.unresponsive.is_empty());
-            scan.began >= requested || is_reusable && is_complete
+            let is_outdated = scan.is_provisional && !has_pending_stores();
+            scan.began >= requested || is_reusable && is_complete && !is_outdated
         };
         let refresh = async {
             let exclusive = self.scanning.clone().lock_owned().await;
             if self.last.borrow().as_ref().is_some_and(is_current) {
                 return;
             }
+            let is_provisional = has_pending_stores();
             let (monitor, store) = (self.clone(), server.store.clone());
             let (storage, mut replica_summary) =
                 (Storage::of(server, cluster), self.replica_summary(cluster));
@@ -164,15 +169,29 @@ impl Monitor {
                 let corrupt = &replica_summary.corrupt;
                 let report = scan(&*store, storage, corrupt, &mut in_shared_domains).await;
                 let took = began.elapsed();
-                let scan = Scan { report, began, in_shared_domains, took, replica_summary };
+                let scan = Scan {
+                    report,
+                    began,
+                    in_shared_domains,
+                    is_provisional,
+                    took,
+                    replica_summary,
+                };
                 monitor.last.send_replace(Some(Arc::new(scan)));
                 drop(exclusive);
             });
             if task.await.is_err() {
                 let report = Err(FsError::new(Code::Io, "the scan was interrupted"));
                 let replica_summary = self.replica_summary(cluster);
-                let (began, took) = (requested, Duration::ZERO);
-                let scan = Scan { report, began, in_shared_domains: 0, took, replica_summary };
+                let (began, took, in_shared_domains) = (requested, Duration::ZERO, 0);
+                let scan = Scan {
+                    report,
+                    began,
+                    in_shared_domains,
+                    is_provisional,
+                    took,
+                    replica_summary,
+                };
                 self.last.send_replace(Some(Arc::new(scan)));
             }
         };

@@ -3,6 +3,7 @@
 
 mod outcomes;
 mod probes;
+mod stores;
 
 use super::availability::{Affected, Monitor, Report, Scan};
 use crate::bucket::DESCRIPTORS_REPAIRED;
@@ -43,7 +44,8 @@ const QUOTA_WARNING: u64 = 90;
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
 const CHECKS: &[Check] = &[
-    stores,
+    stores::check,
+    stores::certificates,
     links,
     maintenance,
     placement,
@@ -55,13 +57,16 @@ const CHECKS: &[Check] = &[
     domains,
     outcomes::repair,
     outcomes::metadata_copy,
+    outcomes::surplus,
+    outcomes::version_renewal,
     collection,
     quotas,
     snapshots,
     timers,
 ];
 /// The checks whose failure makes calls wait or fail.
-const OBSTACLES: &[Check] = &[outcomes::commits, outcomes::disk_writes, stores, placement];
+const OBSTACLES: &[Check] =
+    &[outcomes::commits, outcomes::disk_writes, stores::obstacle, placement];
 
 type Check = fn(&Context<'_>) -> Option<HealthCheck>;
 
@@ -79,6 +84,12 @@ impl Context<'_> {
     fn report(&self) -> Option<&Report> {
         self.scan.as_ref()?.report.as_ref().ok()
     }
+
+    /// A warning in place of the findings of a scan that began before the stores were known.
+    fn provisional(&self, name: &str) -> Option<HealthCheck> {
+        let found = "not known yet: the file stores are registering".into();
+        self.scan.as_ref()?.is_provisional.then(|| warning(name, found, "try again later"))
+    }
 }
 
 /// Runs all checks.
@@ -89,6 +100,7 @@ pub async fn run(
     collector: &Collector,
 ) -> Vec<HealthCheck> {
     if outcomes::blocker(server).is_none() {
+        Box::pin(probes::await_stores(cluster)).await;
         Box::pin(probes::refresh(server, cluster, ON_REQUEST)).await;
     }
     if let Some(blocker) = outcomes::blocker(server) {
@@ -230,7 +242,9 @@ fn collection(context: &Context<'_>) -> Option<HealthCheck> {
         Err(error) => return Some(failed("gc", error.message, "check the object directory")),
     };
     Some(match context.collector?.obstacle() {
-        None if is_known => passed("gc", quarantine),
+        None if is_known => {
+            outcomes::collection(context).unwrap_or_else(|| passed("gc", quarantine))
+        }
         None => HealthCheck {
             warning: true,
             hint: "try again later".into(),
@@ -354,33 +368,6 @@ fn timers(_: &Context<'_>) -> Option<HealthCheck> {
     Some(passed("timers", format!("set for tests by {}", crate::timers::setting()?)))
 }
 
-fn stores(context: &Context<'_>) -> Option<HealthCheck> {
-    let (membership, known) = (context.cluster?.membership(), context.cluster?.known());
-    let mut impaired = context.report().map(|it| it.unresponsive.clone()).unwrap_or_default();
-    impaired
-        .extend(known.stores.into_iter().filter(|it| !it.fault.is_empty()).map(|it| it.address));
-    let is_unreachable = |store: &&String| outcomes::is_unreachable(context.server, store);
-    impaired.extend(membership.registered.iter().filter(is_unreachable).cloned());
-    let impaired = &impaired & &membership.registered;
-    let up = membership.registered.len() - impaired.len();
-    let mut found = format!("{up} of {} up", membership.expected);
-    if up >= membership.expected && membership.registering.is_empty() {
-        return Some(passed("stores", found));
-    }
-    let down = &(&membership.absent | &impaired) - &membership.registering;
-    for (state, stores) in [("down", down), ("registering", membership.registering)] {
-        if !stores.is_empty() {
-            found += &format!(", {state}: {}", Vec::from_iter(stores).join(" "));
-        }
-    }
-    for (store, fault) in &membership.faults {
-        found += &format!("; {store}: {fault}");
-    }
-    let hint = "start the missing file stores, or give one up with `dfs stores drain`; one that is \
-                running logs why it cannot join";
-    Some(failed("stores", found, hint))
-}
-
 /// Fails if working stores do not reach each other.
 fn links(context: &Context<'_>) -> Option<HealthCheck> {
     let broken = context.cluster?.broken_links().into_iter();
@@ -464,6 +451,9 @@ fn data(context: &Context<'_>) -> Option<HealthCheck> {
     let (affected, state, hint) = if report.lost.objects > 0 {
         (&report.lost, "lost", "`dfs scrub` lists all files; restore them from a backup")
     } else if report.unavailable.objects > 0 {
+        if let Some(unknown) = context.provisional("data") {
+            return Some(unknown);
+        }
         (&report.unavailable, "unavailable", "start the missing file stores")
     } else {
         let objects = counted(report.objects, "object");
@@ -477,6 +467,9 @@ fn replicas(context: &Context<'_>) -> Option<HealthCheck> {
     let (wanted, report) = (context.cluster?.membership().replicas, context.report()?);
     if report.missing_replicas == 0 {
         return Some(passed("replicas", format!("every object has {wanted}")));
+    }
+    if let Some(unknown) = context.provisional("replicas") {
+        return Some(unknown);
     }
     let affected = &report.under_replicated;
     let mut found = format!("{} missing", report.missing_replicas);

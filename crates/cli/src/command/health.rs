@@ -63,7 +63,8 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
     let (server, must_answer) =
         Box::pin(server_to_query(&mounts, server, args.path.as_deref(), named)).await;
-    let (replies, of_mounts) = tokio::join!(query(server), Box::pin(check_mounts(mounts.clone())));
+    let (replies, (of_mounts, probes)) =
+        tokio::join!(query(server), Box::pin(check_mounts(mounts.clone())));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
         Ok(replies) if !replies.obstacles.is_empty() => replies.obstacles,
@@ -75,7 +76,9 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
         }
         Err(other) => return Err(other),
     };
+    let stores = checks.iter().find(|check| check.name == "stores").cloned();
     checks.extend(of_mounts);
+    checks.extend(probes.iter().filter_map(|(at, it)| of_store_access(at, it, stores.as_ref())));
     let mut out = Output::default();
     if args.table.json {
         out.json(&checks.iter().map(json::health_check).collect())?;
@@ -95,7 +98,8 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Reported) }
 }
 
-async fn check_mounts(mounts: Vec<Mount>) -> Vec<HealthCheck> {
+/// The checks of these mounts, and their probes of the file stores.
+async fn check_mounts(mounts: Vec<Mount>) -> (Vec<HealthCheck>, Vec<(Mount, ProbeStoresRep)>) {
     let (mut checks, mut connected) = (Vec::new(), Vec::new());
     for (mount, answer) in request_all(mounts, MountStatusReq {}).await {
         checks.extend(of_mount(&mount, &answer));
@@ -103,22 +107,33 @@ async fn check_mounts(mounts: Vec<Mount>) -> Vec<HealthCheck> {
         connected.extend(is_connected.then_some(mount));
     }
     // A probe fails with a daemon of an earlier release, or for a cause that another check reports.
-    for (mount, answer) in request_all(connected, ProbeStoresReq {}).await {
-        checks.extend(answer.ok().and_then(|probes| of_store_access(&mount, &probes)));
-    }
-    checks
+    let probes = request_all(connected, ProbeStoresReq {}).await.into_iter();
+    (checks, probes.filter_map(|(mount, answer)| Some((mount, answer.ok()?))).collect())
 }
 
-/// Checks the path from a mount to the file stores, if it uses any.
-fn of_store_access(mount: &Mount, probes: &ProbeStoresRep) -> Option<HealthCheck> {
-    let (at, ok) = (text::shown(&mount.at), probes.unreachable.is_empty());
-    let found = match ok {
-        true => format!("{at}: reaches every working file store"),
-        false => format!("{at}: no answer from the file store {}", probes.unreachable.join(", ")),
-    };
-    let hint =
-        "check the firewall and the store's --advertise; the name server relays data meanwhile";
-    (probes.probed > 0).then(|| check("store-access", ok, found, (!ok).then_some(hint)))
+/// Checks the path from a mount to the file stores, if it uses any. `stores` is the server's own
+/// check, which already reports the stores that are down for everyone.
+fn of_store_access(
+    mount: &Mount,
+    probes: &ProbeStoresRep,
+    stores: Option<&HealthCheck>,
+) -> Option<HealthCheck> {
+    let reported = stores.map_or("", |check| check.found.as_str()).split([' ', ',', ';']);
+    let is_reported = |store: &&str| reported.clone().any(|word| word == *store);
+    let silent = probes.unreachable.iter().map(String::as_str).filter(|it| !is_reported(it));
+    let (at, silent) = (text::shown(&mount.at), Vec::from_iter(silent).join(", "));
+    if silent.is_empty() {
+        let found = format!("{at}: reaches every working file store");
+        return (probes.probed > 0).then(|| check("store-access", true, found, None));
+    }
+    let found = format!("{at}: no answer from the file store {silent}");
+    if stores.is_none() {
+        let hint = "check that the store is running, the firewall and the store's --advertise";
+        return Some(check("store-access", false, found, Some(hint)));
+    }
+    let hint = "the name server reaches it and relays data as needed, which is slower; check the \
+                firewall and the store's --advertise";
+    Some(HealthCheck { warning: true, ..check("store-access", true, found, Some(hint)) })
 }
 
 /// Whether a check has found that requests for metadata may hang.

@@ -10,14 +10,23 @@ use dfs_paths::failure::{ErrorReporter, Failure, Result};
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
-use dfs_proto::v1::{HistoryStatusReq, UsageReq};
+use dfs_proto::v1::{HistoryStatusReq, StatusRep, StoresRep, UsageReq};
 use serde_json::json;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
 
 /// The errors after which `dfs du` walks the tree. A walk also reports what it can of a directory
 /// that may not be searched.
 const NO_COUNTS: [Code; 3] = [Code::NotSupported, Code::TooOld, Code::AccessDenied];
+
+/// Longest wait of `dfs df` for a first store, and for the others after the server's start.
+const FIRST_STORE_WAIT: Duration = Duration::from_secs(10);
+const ALL_STORES_WAIT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(200);
+/// Longest wait for figures that `dfs df` can do without.
+const DETAILS_WAIT: Duration = Duration::from_secs(2);
 
 /// `dfs du`
 #[derive(Debug, Args)]
@@ -154,12 +163,44 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
     errors.end()
 }
 
+/// The status, and the stores if the caller may list them. Waits for the stores of a new leader.
+async fn settled_status(client: &Client) -> Result<(StatusRep, StoresRep)> {
+    let (admin, give_up) = (client.admin(), Instant::now() + FIRST_STORE_WAIT);
+    loop {
+        // First, so that the status includes every store that is listed.
+        let stores = timeout(DETAILS_WAIT, admin.stores()).await;
+        let stores = stores.ok().and_then(Result::ok).unwrap_or_default();
+        let status = admin.status().await?;
+        let is_new = Duration::from_millis(status.up_ms) < ALL_STORES_WAIT;
+        // Stores that are all being drained have a size of 0.
+        let is_known = status.total_bytes > 0 || !stores.stores.is_empty();
+        if is_known && (stores.absent.is_empty() || !is_new) {
+            return Ok((status, stores));
+        }
+        if !is_known && Instant::now() >= give_up {
+            return Err(Failure::new("df", "the size is not known: no file store has registered")
+                .hint("`dfs health` names the missing stores"));
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// The stores that should take new data and do not, with their states.
+fn impaired_stores(all: &StoresRep) -> BTreeMap<&str, &str> {
+    let impaired = all.stores.iter().filter(|store| !store.fault.is_empty() && !store.draining);
+    let states =
+        impaired.map(|store| (store.address.as_str(), dfs_proto::json::store_state(store)));
+    states.chain(all.absent.iter().map(|store| (store.as_str(), "down"))).collect()
+}
+
 /// Shows the server's used and free space.
 pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
-    let status = client.admin().status().await?;
-    // An earlier release has no history.
-    let history = client.history().status(HistoryStatusReq::default()).await;
-    let history = history.ok().filter(|usage| usage.enabled);
+    let (status, stores) = Box::pin(settled_status(client)).await?;
+    let impaired = impaired_stores(&stores);
+    // An earlier release has no history, and a server that waits for its database does not reply.
+    let history = timeout(DETAILS_WAIT, client.history().status(HistoryStatusReq::default())).await;
+    let is_late = history.is_err();
+    let history = history.ok().and_then(|reply| reply.ok().filter(|usage| usage.enabled));
     let (total, free) = (status.total_bytes, status.available_bytes);
     let mut out = Output::default();
     if table.json {
@@ -175,6 +216,7 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
             "history_bytes": history.as_ref().map(|usage| usage.history_bytes),
             "snapshot_bytes": history.as_ref().map(|usage| usage.snapshot_bytes),
             "trash_bytes": history.as_ref().map(|usage| usage.trash_bytes),
+            "impaired_stores": impaired,
         }]))?;
     } else {
         let used = total.saturating_sub(free);
@@ -199,6 +241,12 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
         if status.quarantined > 0 {
             let (count, size) = (status.quarantined, text::size(status.quarantined_bytes));
             out.line(&format!("{count} objects in quarantine, {size}"))?;
+        }
+        if is_late {
+            out.line("the server has not reported the size of history; see `dfs health`")?;
+        }
+        for (store, state) in impaired {
+            out.line(&format!("file store {} is {state}; see `dfs health`", store.escape_debug()))?;
         }
     }
     out.flush()

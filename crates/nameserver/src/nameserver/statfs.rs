@@ -35,6 +35,7 @@ impl NameServer {
 
     fn statfs_with(&self, caller: &Caller, ino: Ino, available_min: u64) -> Result<StatFsRep> {
         self.state.may_read(caller)?;
+        self.objects.check_space_known()?;
         let mut space = self.objects.reported_space()?;
         space.available = space.available.max(available_min);
         let mut totals = StatFsRep {

@@ -52,6 +52,10 @@ pub trait Replicated: Send + Sync {
     fn redundant_space(&self) -> Space {
         self.space()
     }
+    /// Fails with `Grace` while a new leader waits for the stores to report their space.
+    fn check_space_known(&self) -> Result<()> {
+        Ok(())
+    }
     /// How files are striped over the stores.
     fn stripes(&self) -> Stripes;
     /// Whether enough stores are up, but too few of them have reported room for new data.
@@ -135,6 +139,12 @@ impl Objects {
     #[doc(hidden)]
     pub fn is_space_partial(&self) -> bool {
         self.replicated.as_ref().is_some_and(|stores| stores.is_space_partial())
+    }
+
+    /// See [`Replicated::check_space_known`].
+    #[doc(hidden)]
+    pub fn check_space_known(&self) -> Result<()> {
+        self.replicated.as_ref().map_or(Ok(()), |stores| stores.check_space_known())
     }
 
     /// Whether file stores in other processes hold objects.

@@ -23,7 +23,8 @@ const DISK_HINT: &str = "start a standby, or repair or replace the disk of this 
 /// The failure that the other checks would wait for: that of the database or of the disk.
 pub(super) fn blocker(server: &NameServer) -> Option<HealthCheck> {
     if let Err(error) = server.store.check_available() {
-        return Some(failed("metadata", error.message, "check PostgreSQL and the server's log"));
+        let hint = "all calls wait for a writable primary; check PostgreSQL and the server's log";
+        return Some(failed("metadata", error.message, hint));
     }
     if let Some(fault) = server.objects.local().disk_fault() {
         return Some(failed("disk", format!("the leader: {}", fault.cause), DISK_HINT));
@@ -93,6 +94,28 @@ pub(super) fn metadata_copy(context: &Context<'_>) -> Option<HealthCheck> {
         "`dfs-server rebuild` would lose recent changes; check the file stores",
     );
     Some(of_background("copy", texts, &outcome, context.server.clock.now()))
+}
+
+pub(super) fn collection(context: &Context<'_>) -> Option<HealthCheck> {
+    let hint = "deleted data keeps its space; check the disks or the bucket, and the server's log";
+    let checks = [Task::Collection, Task::Audit].map(|task| if_failing(context, task, "gc", hint));
+    checks.into_iter().flatten().min_by_key(|check| check.ok)
+}
+
+pub(super) fn surplus(context: &Context<'_>) -> Option<HealthCheck> {
+    let hint = "draining and rebalancing cannot end; read the log of that file store";
+    if_failing(context, Task::SurplusDeletion, "surplus", hint)
+}
+
+pub(super) fn version_renewal(context: &Context<'_>) -> Option<HealthCheck> {
+    let hint = "the file stores keep their tombstones; read the log of the leader";
+    if_failing(context, Task::VersionRenewal, "versions", hint)
+}
+
+/// The check of a task that runs only when it has work, so that it may never have an outcome.
+fn if_failing(context: &Context<'_>, task: Task, name: &str, hint: &str) -> Option<HealthCheck> {
+    let (outcome, now) = (context.server.activity.outcomes.get(task), context.server.clock.now());
+    (outcome.failures() > 0).then(|| of_background(name, ("", hint), &outcome, now))
 }
 
 /// A background task repeats its work, so it fails the check only once it keeps failing.

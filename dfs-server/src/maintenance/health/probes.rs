@@ -15,6 +15,8 @@ use tokio::time::{sleep, timeout};
 const POLL: Duration = Duration::from_millis(5);
 /// Longest wait for a background task that is not known to work.
 const BACKGROUND_WAIT: Duration = Duration::from_secs(2);
+/// Longest wait for the stores of the previous leader. They send a heartbeat every two seconds.
+const STORES_WAIT: Duration = Duration::from_secs(3);
 
 /// How current the outcomes must be.
 #[derive(Clone, Copy)]
@@ -23,6 +25,11 @@ pub(super) struct Freshness {
     pub(super) max_age: Duration,
     /// Longest wait for the probes, which continue afterwards.
     pub(super) wait: Duration,
+}
+
+/// Gives the stores a moment to register with a new leader.
+pub(super) async fn await_stores(cluster: Option<&Arc<Cluster>>) {
+    until(STORES_WAIT, || cluster.is_none_or(|it| it.pending_stores().is_empty())).await;
 }
 
 /// Runs the probes that are due, and waits until they have ended or are stalled.

@@ -2,7 +2,7 @@
 
 use super::cluster::{drain, store, until_registered};
 use super::*;
-use dfs_proto::v1::{DrainReq, HealthCheck, HealthReq};
+use dfs_proto::v1::{DrainReq, HealthCheck, HealthReq, StoresReq};
 use std::fs;
 
 async fn checks(server: &Server, obstacles_only: bool) -> Vec<HealthCheck> {
@@ -65,7 +65,8 @@ async fn regression_store_whose_index_refuses_writes_is_reported_until_it_recove
     write(&names, &["a"]).await;
     until("the store is reported", async || {
         let found = until_check(&names, "stores", "FAILED").await;
-        (found.contains(&two.address) && found.contains("refused by the test")).then_some(())
+        let is_named = found.contains(&format!("read-only: {}", two.address));
+        (is_named && found.contains("refused by the test")).then_some(())
     })
     .await;
     index.execute_batch("DROP TRIGGER copies; DROP TRIGGER probes").unwrap();
@@ -110,4 +111,57 @@ async fn regression_copy_of_the_metadata_is_reported_while_it_fails_and_replaced
     fs::remove_dir_all(&one.data_dir).unwrap();
     one.begin();
     until("the copy is written again", async || object_files(&one).pop()).await;
+}
+
+#[tokio::test]
+async fn regression_new_leader_reports_awaited_stores_as_unknown() {
+    let dir = tempfile::tempdir().unwrap();
+    // With the default timers, the leader waits for its stores for longer than this test takes.
+    let mut names = Server::start(dir.path().join("names"), &["--role=name"]);
+    let mut one = store(dir.path(), "one", &names);
+    until_registered(&names, 1).await;
+    write(&names, &["a"]).await;
+    one.kill();
+    names.kill();
+    names.begin();
+    let all = checks(&names, false).await;
+    assert!(all.iter().all(|it| it.ok && !it.hint.contains("drain")), "{all:?}");
+    for name in ["stores", "data", "replicas"] {
+        let check = all.iter().find(|check| check.name == name).unwrap();
+        assert!(check.warning && check.found.starts_with("not known yet"), "{check:?}");
+    }
+    assert!(checks(&names, true).await[0].found.contains(&one.address), "calls wait for it");
+    one.begin();
+    until_check(&names, "data", "ok").await;
+}
+
+#[tokio::test]
+async fn regression_empty_store_that_is_switched_off_fails_no_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let names = Server::start(dir.path().join("names"), &["--role=name", "--replicas=1"]);
+    let [_one, mut two] = ["one", "two"].map(|name| store(dir.path(), name, &names));
+    until_registered(&names, 2).await;
+    drain(&names, &two).await;
+    until("the store is empty", async || {
+        let stores = names.names().stores(StoresReq {}).await.ok()?.into_inner().stores;
+        stores.iter().any(|store| store.draining && store.copies == 0).then_some(())
+    })
+    .await;
+    two.kill();
+    let all = checks(&names, false).await;
+    assert!(all.iter().all(|check| check.ok), "{all:?}");
+}
+
+#[tokio::test]
+async fn regression_garbage_that_cannot_be_deleted_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path(), "server", &["--no-history"]);
+    write(&server, &["a"]).await;
+    let file = object_files(&server).remove(0);
+    // Not even root can unlink a directory.
+    fs::remove_file(&file).and_then(|()| fs::create_dir(&file)).unwrap();
+    client(&server).await.delete("a", false).await.unwrap();
+    assert!(until_check(&server, "gc", "FAILED").await.contains("cannot delete 1"));
+    fs::remove_dir(&file).unwrap();
+    until_check(&server, "gc", "ok").await;
 }

@@ -133,6 +133,9 @@ impl Database {
     pub(super) fn check_available(&self) -> Result<()> {
         let text = match &*self.state.borrow() {
             State::Connected(_) => return Ok(()),
+            State::Unreachable(cause) if cause.contains(super::locate::read_only().cause()) => {
+                format!("PostgreSQL answers, but accepts no writes: {cause}")
+            }
             State::Unreachable(cause) => format!("PostgreSQL is unreachable: {cause}"),
             State::Diverged | State::Ended(_) => diverged().message,
             State::Closed => stopping().message,
