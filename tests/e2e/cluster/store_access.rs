@@ -5,8 +5,9 @@ use super::{Engines, LIMIT, content, store};
 use dfs_tests::mount::Mount;
 use dfs_tests::network::Network;
 use dfs_tests::secured::administer;
+use dfs_tests::server::Server;
 use dfs_tests::world::{self, World};
-use dfs_tests::{programs, shell, wait};
+use dfs_tests::{postgresql, programs, shell, wait};
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
@@ -25,6 +26,16 @@ fn json(w: &World, mut dfs: Command, args: &[&str]) -> Value {
 
 fn about(w: &World, command: &str, mount: &Mount) -> Value {
     json(w, Command::new(programs::ours("dfs")), &[command, mount.path().to_str().unwrap()])
+}
+
+fn df(w: &World, names: &Server) -> Value {
+    json(w, Command::new(programs::ours("dfs")), &["df", "--server", &names.source()])[0].clone()
+}
+
+/// The check of this name in the output of `dfs health`; null if there is none.
+fn check(checks: &Value, name: &str) -> Value {
+    let mut checks = checks.as_array().unwrap().iter();
+    checks.find(|check| check["check"] == name).cloned().unwrap_or_default()
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -67,12 +78,12 @@ fn regression_mount_behind_a_firewall_uses_the_relay_and_names_the_store() {
             check.join().unwrap()
         });
         let names_store = check["found"].as_str().unwrap().contains(&store.source());
-        assert!(check["ok"] == false && names_store, "{check}");
+        assert!(check["warning"] == true && names_store, "{check}");
         write(&a, "new", 2);
         assert!(fs::read(b.at("new")).unwrap() == content(2, SIZE));
         assert!(a.log().contains(&store.source()), "{}", a.log());
         network.heal(&hosts[2], &hosts[1]);
-        until("the store is reached", || access()["ok"] == true);
+        until("the store is reached", || access()["warning"] != true);
         until("the relay ends", || {
             write(&a, "new", 3);
             a.log().contains("directly to the file stores again")
@@ -148,5 +159,93 @@ fn regression_free_space_is_what_fits_with_all_replicas() {
         drain.args(["--server", &names.source(), "stores", "drain", &stores[0].source()]);
         assert!(shell::output_within(STEP, drain).status.success());
         until("the small store does not count", || free_mib() > 800);
+    });
+}
+
+#[test]
+fn regression_mount_that_misses_one_store_writes_all_replicas() {
+    world::run(LIMIT, |w| {
+        let (network, hosts) = Network::new(w, 4);
+        // Repair never runs, so each replica is from the write itself.
+        let names = w.server_builder().on(&hosts[0]).env(("DFS_TEST_TIMERS", "repair=600s"));
+        let names = names.args(["--role=name", "--num-file-servers=2", "--replicas=2"]).start();
+        let stores = [3, 1].map(|host| {
+            let builder = w.server_builder().data(&w.dir().join(format!("store{host}")));
+            let leader = format!("--name-server={}", names.source());
+            builder.on(&hosts[host]).arg("--role=store").arg(leader).start()
+        });
+        let dfs = |args: &[&str]| json(w, hosts[2].command(&programs::ours("dfs"), &[]), args);
+        let a = w.mount_builder(&names, "a").on(&hosts[2]).start();
+        let health = |name: &str| check(&dfs(&["health", a.path().to_str().unwrap()]), name);
+        until("the stores are up", || health("stores")["ok"] == true);
+        network.cut(&hosts[2], &hosts[1]);
+        assert!(health("store-access")["found"].as_str().unwrap().contains(&stores[1].source()));
+        let mut file = fs::File::create(a.at("f")).unwrap();
+        file.write_all(&content(1, SIZE)).and_then(|()| file.sync_all()).unwrap();
+        let replicas = dfs(&["health", "--server", &names.source()]);
+        assert_eq!(check(&replicas, "replicas")["ok"], true, "{replicas}");
+    });
+}
+
+#[test]
+fn regression_dead_store_is_not_blamed_on_the_network_and_df_names_it() {
+    world::run(LIMIT, |w| {
+        let names = w.server_builder().arg("--role=name").start();
+        let stores = ["one", "two"].map(|name| store(w, &names, name));
+        let a = w.mount(&names, "a");
+        stores[1].kill();
+        let health = about(w, "health", &a);
+        assert_eq!(check(&health, "stores")["ok"], false, "{health}");
+        assert!(!health.to_string().contains("firewall"), "{health}");
+        until("df names the store", || {
+            df(w, &names)["impaired_stores"][stores[1].source()] == "unresponsive"
+        });
+    });
+}
+
+#[test]
+fn regression_size_is_not_zero_while_a_new_leader_waits_for_its_stores() {
+    world::run(LIMIT, |w| {
+        let names = w.server_builder().arg("--role=name").start();
+        let store = store(w, &names, "store");
+        let a = w.mount(&names, "a");
+        let blocks = || nix::sys::statvfs::statvfs(a.path()).unwrap().blocks();
+        assert!(blocks() > 0);
+        store.kill();
+        names.kill_and_restart();
+        fs::create_dir(a.at("reconnected")).unwrap();
+        std::thread::scope(|scope| {
+            let df = scope.spawn(|| df(w, &names));
+            // The mount caches the totals for a second.
+            let began = std::time::Instant::now();
+            until("the cached totals have expired", || {
+                assert!(blocks() > 0);
+                began.elapsed() > Duration::from_millis(1500)
+            });
+            store.start();
+            assert!(df.join().unwrap()["total_bytes"].as_u64().unwrap() > 0);
+        });
+    });
+}
+
+#[test]
+fn regression_read_only_database_is_named_and_does_not_delay_df() {
+    postgresql::require();
+    world::run(LIMIT, |w| {
+        let database = postgresql::Server::start();
+        let url = database.database();
+        let names = w.server_builder().arg("--role=name").arg(format!("--metadata={url}")).start();
+        let _store = store(w, &names, "store");
+        postgresql::sql(&url, "ALTER SYSTEM SET default_transaction_read_only = on");
+        postgresql::sql(&url, "SELECT pg_reload_conf()");
+        until("health names the cause", || {
+            let dfs = Command::new(programs::ours("dfs"));
+            let health = json(w, dfs, &["health", "--server", &names.source()]).to_string();
+            assert!(!health.contains("is unreachable"), "{health}");
+            health.contains("accepts no writes")
+        });
+        let began = std::time::Instant::now();
+        assert!(df(w, &names)["total_bytes"].as_u64().unwrap() > 0);
+        assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
     });
 }
