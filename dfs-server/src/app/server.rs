@@ -49,7 +49,6 @@ use crate::storage::metadata::{self, Batch, CachedStore, Durability, MetaStore};
 use crate::storage::objects::{self, ObjectStore, Objects};
 use anyhow::Result;
 use dfs_threads::Threads;
-use futures_util::FutureExt;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -120,7 +119,7 @@ pub fn run(options: &Options) -> Result<()> {
     // Tasks that hold the server end with the runtime; the last batch is flushed here.
     server.finish();
     drop(data);
-    if !election::is_stopping() {
+    if !signals::is_stopping() {
         election::restart();
     }
     tracing::info!("stopped");
@@ -361,16 +360,12 @@ async fn serve(
     ballast::adjust(&options.data);
     announce(options, security.is_some());
     tokio::select! {
-        stopped = listeners.until_stopped(signals) => stopped.map(|()| election::note_stop())?,
+        stopped = listeners.until_stopped(signals) => stopped.map(|()| signals::note_stop())?,
         () = Box::pin(other_stores::until_first_is_recorded(cluster.as_deref())) => {
             tracing::info!("a file store has registered: this server restarts in order to use it");
         }
     }
-    let copied = shut_down(&server, collector.mirror(), term, listeners).await;
-    if signals.stop().now_or_never().is_some() {
-        election::note_stop();
-    }
-    Ok(copied)
+    Ok(shut_down(&server, collector.mirror(), term, listeners).await)
 }
 
 /// Ends the service of a name server, and hands the leadership over. Fails as [`Mirror::finish`].

@@ -83,13 +83,13 @@ impl Command {
             Action::Secure => secure(&self.data),
             Action::Invite { name, rights, days, address, home } => {
                 let directory = self.directory()?;
-                if let Some(home) = home {
-                    check(rights)?;
-                    let reason = "only the leader creates directories";
-                    failover::require_leader(&self.data, &directory, reason)?;
-                    owner::make_home(&directory, home, &machine::user(&rights.user)?)?;
-                }
                 self.invite(name, address.as_deref(), |members, pin, address| {
+                    if let Some(home) = home {
+                        check(rights)?;
+                        let reason = "only the leader creates directories";
+                        failover::require_leader(&self.data, &directory, reason)?;
+                        owner::make_home(&directory, home, &machine::user(&rights.user)?)?;
+                    }
                     invite(members, pin, address, name, rights.clone(), *days)
                 })
             }

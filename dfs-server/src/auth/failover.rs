@@ -2,18 +2,27 @@
 //! find the leader from any of them.
 
 use super::standby::{AtLeader, encrypted};
-use super::{ADDRESS, Members, owner};
+use super::{ADDRESS, Members, channel, owner};
 use crate::storage::{datadir, disk};
 use dfs_core::source::ZOOKEEPER;
 use dfs_core::{Code, FsError, Result};
 use dfs_oracle::LeaderLookup;
+use dfs_proto::v1::RecordsRep;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The file with the cluster's `zookeeper://` address. It is not in `security`, or commands on a
 /// restored directory with a copy of that would change the original cluster.
 const ORACLE: &str = "oracle";
+/// The wait for a failover, as in the `dfs` commands.
+const FAILOVER_WAIT: Duration = Duration::from_secs(30);
+/// The wait for an election on a stopped name server, whose whole cluster may be stopped.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+/// The pause between attempts.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Records the `HOST:PORT,HOST:PORT[/PATH]` of ZooKeeper, or that the server runs without it.
 pub(crate) fn record_oracle(data: &Path, cluster: Option<&str>) -> Result<()> {
@@ -64,6 +73,57 @@ fn runtime() -> Result<Runtime> {
     runtime.map_err(|e| disk::failed("start a runtime", &e))
 }
 
+/// The result of [`connect_to_leader`].
+enum Leader {
+    Connected(String, AtLeader, RecordsRep),
+    /// ZooKeeper names no leader, or fails with this error.
+    Unknown(Option<FsError>),
+}
+
+/// Waits through a failover. The wait precedes any change, so none is repeated. An unreachable
+/// ZooKeeper and a leader with another CA are not failovers, and end the wait.
+async fn connect_to_leader(cluster: &str, data: &Path, directory: &Path) -> Result<Leader> {
+    let (lookup, own) = (LeaderLookup::new(cluster), encrypted(directory)?);
+    let deadline = Instant::now() + FAILOVER_WAIT;
+    let (mut leaderless_since, mut is_announced) = (None, false);
+    loop {
+        let cause = match Box::pin(lookup.leader()).await {
+            Err(error) => return Ok(Leader::Unknown(Some(error))),
+            Ok(None) => {
+                let since = *leaderless_since.get_or_insert_with(Instant::now);
+                let is_stopped = since.elapsed() >= ELECTION_WAIT && !datadir::is_in_use(data);
+                if is_stopped || Instant::now() >= deadline {
+                    return Ok(Leader::Unknown(None));
+                }
+                "no name server leads".into()
+            }
+            Ok(Some(leader)) => {
+                leaderless_since = None;
+                let error = match Box::pin(AtLeader::connect(&leader, &own)).await {
+                    Ok((at_leader, reply)) => {
+                        return Ok(Leader::Connected(leader, at_leader, reply));
+                    }
+                    Err(error) => error,
+                };
+                let text = format!("cannot reach the leader: {}", error.message);
+                // The check of the certificate must not wait for a frozen leader again.
+                let untrusted = Box::pin(channel::is_untrusted(&leader, &own.names));
+                if !matches!(error.code, Code::Unavailable | Code::Retry(_))
+                    || Instant::now() >= deadline
+                    || timeout(ELECTION_WAIT, untrusted).await == Ok(true)
+                {
+                    return Err(FsError::new(error.code, text));
+                }
+                text
+            }
+        };
+        if !std::mem::replace(&mut is_announced, true) {
+            eprintln!("dfs-server: waiting for a failover: {cause}");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
 /// The member list, as a command reads and changes it.
 pub(super) struct Access {
     pub members: Members,
@@ -81,15 +141,11 @@ impl Access {
         let mut access = Access { members: Members::new(directory), address: None, _runtime: None };
         let Some(cluster) = recorded_oracle(data) else { return Ok(access) };
         let runtime = runtime()?;
-        let leader = match runtime.block_on(Box::pin(LeaderLookup::new(&cluster).leader())) {
-            Ok(Some(leader)) => leader,
-            other => return access.without_leader(data, other.err()),
+        let found = runtime.block_on(Box::pin(connect_to_leader(&cluster, data, directory)))?;
+        let (leader, at_leader, reply) = match found {
+            Leader::Connected(leader, at_leader, reply) => (leader, at_leader, reply),
+            Leader::Unknown(failure) => return access.without_leader(data, failure),
         };
-        let own = encrypted(directory)?;
-        let connected = runtime.block_on(Box::pin(AtLeader::connect(&leader, &own)));
-        let (at_leader, reply) = connected.map_err(|error| {
-            FsError::new(error.code, format!("cannot reach the leader: {}", error.message))
-        })?;
         if !reply.merged {
             // It watches its own directory, and takes changes in no other way.
             let is_own = fs::read_to_string(directory.join(ADDRESS)).is_ok_and(|own| own == leader);

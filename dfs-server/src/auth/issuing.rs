@@ -61,7 +61,8 @@ impl Security {
             // Other stores must recognize its certificate as soon as it connects.
             self.reload_members();
         }
-        let joined = self.audit.outcome("join", UNAUTHENTICATED, joined, |it| it.name.clone());
+        let who = joined.as_ref().map_or(UNAUTHENTICATED, |it| &it.name).to_owned();
+        let joined = self.audit.outcome("join", &who, joined, |it| it.name.clone());
         Ok((joined?, authority_key))
     }
 
@@ -82,8 +83,8 @@ impl Security {
                 });
                 Ok((certified?, shown.token))
             });
-        self.audit
-            .outcome("ticket", UNAUTHENTICATED, certified, |(certified, _)| certified.name.clone())
+        let who = certified.as_ref().map_or(UNAUTHENTICATED, |(it, _)| &it.name).to_owned();
+        self.audit.outcome("ticket", &who, certified, |(certified, _)| certified.name.clone())
     }
 
     /// Authenticates an HTTP request by its Kerberos ticket. Also returns the token that

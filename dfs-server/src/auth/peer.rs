@@ -78,7 +78,7 @@ const FOR_UNAUTHENTICATED: [&str; 4] = [
 ];
 
 /// The name of an unauthenticated peer, as in the audit log.
-pub const UNAUTHENTICATED: &str = "a stranger";
+pub const UNAUTHENTICATED: &str = "an unauthenticated peer";
 
 /// The end of the error for an unauthenticated peer. The advice applies only to clients.
 pub const LOGIN_HINT: &str = ": `dfs login INVITATION`";

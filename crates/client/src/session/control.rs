@@ -285,6 +285,7 @@ impl<'a> Stream<'a> {
             attached.lost.retain(|lost| !matches!(lost.what, Some(v1::lost::What::Locks(_))));
         }
         self.session.adopt_account(&attached);
+        self.session.server.add_name_servers(&attached.name_servers);
         let (restarted, restated) = {
             let mut state = self.session.state();
             let last = state.attached.starts.first();

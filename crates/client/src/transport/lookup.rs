@@ -3,7 +3,9 @@
 //! A lookup runs in its own task, so it survives the timeout of the attempt that began it. The
 //! process remembers the last result of each name, and uses it while a new lookup is slow or fails.
 
+use crate::config::Address;
 use dfs_core::source::ZOOKEEPER;
+use dfs_tls::Identities;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +23,8 @@ const FRESH_WITHIN: Duration = Duration::from_millis(500);
 
 static HOSTS: Lookups<Vec<SocketAddr>> = Lookups::new();
 static LEADERS: Lookups<String> = Lookups::new();
+/// The further name servers that a leader has announced, by the address that the user gave.
+static ANNOUNCED: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new());
 
 /// The state of the lookups of one kind, by name.
 struct Lookups<T>(Mutex<BTreeMap<String, Entry<T>>>);
@@ -96,13 +100,36 @@ pub(super) async fn addresses(host: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Whether an address stands for several name servers.
 pub(super) fn has_failover(server: &str) -> bool {
-    server.contains([',', '/'])
+    server.contains([',', '/']) || ANNOUNCED.lock().contains_key(server)
+}
+
+impl Address {
+    /// Lets later connections also try these `HOST:PORT`. This requires a login, with which each
+    /// of them must prove that it serves the same file system.
+    pub(crate) fn add_name_servers(&self, announced: &[String]) {
+        let Address::Tcp(server) = self else { return };
+        let is_new = |host: &&String| !server.split(',').any(|given| given == *host);
+        let others = Vec::from_iter(announced.iter().filter(is_new).cloned());
+        let is_known = ANNOUNCED.lock().get(server) == Some(&others);
+        if others.is_empty() || is_known || server.starts_with(ZOOKEEPER) {
+            return;
+        }
+        if matches!(Identities::of_caller().find(server), Ok(Some(_))) {
+            tracing::info!(
+                server,
+                others = others.join(","),
+                "the cluster has further name servers"
+            );
+            ANNOUNCED.lock().insert(server.clone(), others);
+        }
+    }
 }
 
 /// `HOST:PORT` of each server that may be the leader.
 pub(super) async fn candidates(server: &str) -> io::Result<Vec<String>> {
     let Some(cluster) = server.strip_prefix(ZOOKEEPER).map(str::to_owned) else {
-        return Ok(server.split(',').map(str::to_owned).collect());
+        let others = ANNOUNCED.lock().get(server).cloned().unwrap_or_default();
+        return Ok(server.split(',').map(str::to_owned).chain(others).collect());
     };
     let lookup = async move { dfs_oracle::leader_of(&cluster).await.map_err(|e| e.message) };
     Ok(vec![LEADERS.get(server, Box::pin(lookup)).await?])
@@ -144,6 +171,13 @@ mod tests {
         assert_eq!(NUMBERS.get("a", async { Ok(2) }).await.unwrap(), 2);
         assert_eq!(NUMBERS.get("a", failure()).await.unwrap(), 2);
         assert_eq!(NUMBERS.get("a", pending()).await.unwrap(), 2);
+    }
+
+    #[tokio::test]
+    async fn announced_name_servers_are_ignored_without_a_login() {
+        let server = "no-login.invalid:7440";
+        Address::Tcp(server.into()).add_name_servers(&["other.invalid:7440".into()]);
+        assert_eq!(candidates(server).await.unwrap(), [server]);
     }
 
     #[tokio::test]

@@ -86,7 +86,8 @@ impl Listeners {
         self.stop.send_replace(true);
         let drained = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(limit, drained).await.is_err() && limit == DRAIN {
-            tracing::warn!("timed out waiting for calls in flight");
+            // A mount does not read its idle direct connection, so it never confirms the close.
+            tracing::info!("closing the connections that clients have left open");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The life of a name server with `--oracle`: standing by, leading, and handing over.
 
 use super::fitness::Fitness;
-use super::{Standby, address};
+use super::{Standby, address, signals};
 use crate::app::cli::Options;
 use crate::auth::{StandbyMembers, failover, machine, requirement};
 use crate::clock::{Clock, SystemClock};
@@ -18,7 +18,6 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -32,9 +31,6 @@ const REFRESH: Duration = Duration::from_secs(5);
 const HANDOVER_CHECKS: usize = 5;
 /// A stopping leader waits this long for its last flush, and otherwise lets its session expire.
 const LAST_FLUSH: Duration = Duration::from_secs(2);
-
-/// Set by a stop signal. The process then exits where it would restart.
-static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
 /// Opens a session as soon as ZooKeeper is available.
 pub async fn zookeeper(cluster: &str) -> ZooKeeper {
@@ -228,6 +224,18 @@ async fn record_address(zookeeper: &Arc<ZooKeeper>, own: &str) {
     }
 }
 
+/// Keeps the clients informed of all name servers, so that they can follow a failover.
+pub(super) async fn announce_name_servers(oracle: Oracle, server: Arc<NameServer>) {
+    loop {
+        match Box::pin(oracle.stores(Key::NameServers)).await {
+            Ok(all) if all.len() > 1 => server.sessions.announce_name_servers(Vec::from_iter(all)),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "cannot read the addresses of the name servers"),
+        }
+        sleep(PAUSE).await;
+    }
+}
+
 /// Awaits `wait`. If that takes long, this server is listed meanwhile, so that health names it as a
 /// standby that is not ready.
 pub(super) async fn listed_while<T>(options: &Options, wait: impl Future<Output = T>) -> T {
@@ -319,21 +327,9 @@ fn step_down() {
     restart();
 }
 
-/// Records that a stop signal has arrived.
-pub fn note_stop() {
-    IS_STOPPING.store(true, Ordering::Release);
-}
-
-/// Whether a stop signal has arrived.
-pub(super) fn is_stopping() -> bool {
-    IS_STOPPING.load(Ordering::Acquire)
-}
-
 /// Replaces this process with a new one that has the same arguments.
 pub fn restart() -> ! {
-    if is_stopping() {
-        std::process::exit(0);
-    }
+    signals::exit_on_stop();
     let program = std::env::current_exe().unwrap_or_else(|_| "dfs-server".into());
     // Linux adds this to the path of a program that an upgrade has replaced.
     let replaced = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));

@@ -1,7 +1,7 @@
 //! The process roles of a cluster: file store and leading name server.
 
 use super::connections::{Listeners, WorkerPool};
-use super::election::Leadership;
+use super::election::{Leadership, announce_name_servers};
 use super::ports::Ports;
 use super::{DRAIN, Signals, address, advertise, announce, ballast};
 use crate::api::grpc::{ClusterState, StoreService};
@@ -165,6 +165,10 @@ pub async fn start_cluster(
         tasks.spawn("repair", cluster.clone().run_repair());
         tasks.spawn("metadata records", cluster.clone().keep_records());
         tasks.spawn("rebalancing", cluster.clone().keep_balanced());
+    }
+    if leading.term.is_some() && security.is_some() {
+        let announcing = announce_name_servers(leading.oracle.clone(), server.clone());
+        tasks.spawn("name server addresses", announcing);
     }
     let lead = leading.term.as_ref().map(|term| term.lease.clone());
     Ok(Some(ClusterState { cluster, keeper: own, lead }))

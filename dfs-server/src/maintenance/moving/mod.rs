@@ -89,7 +89,7 @@ pub fn from_database(url: &str, data: &Path) -> Result<String> {
     // From here on no earlier name server can commit, and a later one makes the move fail.
     let epoch = source.raise_epoch()?;
     let partial = data.path().join(PARTIAL);
-    source.copy_to(&partial, &mut |_| {})?;
+    source.move_to(&partial)?;
     mark(&source, epoch, source.last_commit()?, MOVED, true)?;
     fs::rename(&partial, data.meta_db()).map_err(|e| disk::failed("rename the copy", &e))?;
     data.complete()?;

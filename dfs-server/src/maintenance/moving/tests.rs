@@ -1,8 +1,8 @@
 //! Moves between a data directory and a real PostgreSQL.
 
 use super::*;
-use crate::storage::metadata::{Durability, suite};
-use dfs_core::{Ino, Seq};
+use crate::storage::metadata::{Durability, LostRow, SessionRow, suite};
+use dfs_core::{Ino, OpId, Seq, SessionId};
 use dfs_fixtures::postgresql::{Server, sql};
 
 /// Creates a data directory at leader epoch 3 and commit 40.
@@ -12,6 +12,12 @@ fn file_system(path: &Path) {
     let epoch = (0..3).map(|_| store.raise_epoch().unwrap()).max().unwrap();
     let mut batch = suite::whole_tree();
     batch.numbers.extend([("ino_limit".into(), 77), ("history.5".into(), 39)]);
+    let (sid, description) = (SessionId(30), "laptop".into());
+    let (uuid, verifier) = ([1; 16], [2; 16]);
+    let row = SessionRow { sid, epoch: 30, uuid, verifier, description, floor: 4, absent: false };
+    batch.sessions.insert(sid, Some(row));
+    batch.lost.insert(LostRow { sid, ino: Ino(5), fence: None });
+    batch.answers.extend([7, u64::MAX].map(|op| ((sid, OpId(op)), op.to_le_bytes().into())));
     store.commit(epoch, Seq(40), &batch, Durability::Strict).unwrap();
 }
 
@@ -46,6 +52,12 @@ fn round_trip_keeps_id_position_and_rows_and_retires_each_source() {
         (after.number("ino_limit"), after.number("history.5")),
         (Ok(Some(77)), Ok(Some(39)))
     );
+    let (sent, arrived) = (before.recover().unwrap(), after.recover().unwrap());
+    assert!(!sent.sessions.is_empty() && !sent.lost.is_empty());
+    assert_eq!((sent.sessions, sent.lost), (arrived.sessions, arrived.lost));
+    for op in [7, u64::MAX] {
+        assert_eq!(after.answer(SessionId(30), OpId(op)), Ok(Some(op.to_le_bytes().into())));
+    }
     assert!(after.epoch().unwrap() >= 3);
     drop((before, after));
     assert_eq!(from_database(&url, &new).unwrap_err().code, Code::NotEmpty);

@@ -26,6 +26,8 @@ const LOOKUPS_MAX: usize = 1024;
 const MISSED_MAX: usize = 4096;
 /// The name of [`Start::ino`] of the first start at [`HOME`].
 const HOME_INO: &str = "home_ino";
+/// The reason for a skip, if there is a sign of a rollback.
+const EARLIER_COPY: &str = "the metadata may be an earlier copy";
 
 /// The numbers that this start has allocated.
 struct Runs {
@@ -69,7 +71,7 @@ impl LostNumbers {
         match self.state.store.number(HOME)? {
             Some(recorded) if recorded == home => return Ok(()),
             None if self.state.first_ino.0 == Ino::ROOT.0 + 1 => {}
-            _ => self.skip().await?,
+            _ => self.skip_once("this is the first start with the metadata in this place").await?,
         }
         let ino = self.state.starts.own.ino;
         self.state.commit_numbers([(HOME.into(), home), (HOME_INO.into(), ino)]).await
@@ -77,8 +79,12 @@ impl LostNumbers {
 
     /// Skips, unless this start has done so.
     pub(super) async fn skip(&self) -> Result<()> {
+        self.skip_once(EARLIER_COPY).await
+    }
+
+    async fn skip_once(&self, reason: &str) -> Result<()> {
         let mut runs = self.runs.lock().await;
-        if runs.earlier.is_empty() { self.skip_above(&mut runs, 0).await } else { Ok(()) }
+        if runs.earlier.is_empty() { self.skip_above(&mut runs, 0, reason).await } else { Ok(()) }
     }
 
     /// Applies [`check`](Self::check) to what a client reports when it attaches.
@@ -144,7 +150,7 @@ impl LostNumbers {
         let mut runs = self.runs.lock().await;
         let is_skipped = !runs.earlier.is_empty() && highest < runs.first;
         if !is_skipped && highest < own + REPORTED_MAX {
-            self.skip_above(&mut runs, highest).await?;
+            self.skip_above(&mut runs, highest, EARLIER_COPY).await?;
         }
         let mut allocated = runs.earlier.clone();
         allocated.push(runs.first..self.limit()?);
@@ -173,7 +179,7 @@ impl LostNumbers {
         Ok(self.state.store.number(INO_LIMIT)?.unwrap_or(self.state.first_ino.0))
     }
 
-    async fn skip_above(&self, runs: &mut Runs, floor: u64) -> Result<()> {
+    async fn skip_above(&self, runs: &mut Runs, floor: u64, reason: &str) -> Result<()> {
         let now = self.state.clock.wall();
         let gap = GAP + (self.state.starts.own.id >> 32) % GAP;
         let first = self.limit()?.max(floor) + gap;
@@ -185,7 +191,7 @@ impl LostNumbers {
         browse::skip_views(&self.state.catalog.tables(), now, &mut batch);
         let end = self.state.edit(Edit::Records(batch.into(), Default::default())).await?;
         runs.earlier.push(std::mem::replace(&mut runs.first, first)..end);
-        tracing::info!(first, "the metadata may be an earlier copy, so inode numbers were skipped");
+        tracing::info!(first, "{reason}, so inode numbers were skipped");
         Ok(())
     }
 }

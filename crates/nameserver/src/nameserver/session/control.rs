@@ -165,6 +165,7 @@ impl Sessions {
             promises_max: machines.hub.promises_max() as u64,
             defers_squashed: true,
             acts_as,
+            name_servers: machines.outboxes.name_servers.clone(),
             batched_releases: true,
             calls_in_turn: true,
             dependent_calls: true,
@@ -273,6 +274,16 @@ impl Sessions {
     /// Ends every control stream, when the server stops.
     pub fn close_streams(&self) {
         self.state.lock().outboxes.shutdown();
+    }
+
+    /// Sets `Attached.name_servers`. After a change, clients attach again and so receive it.
+    #[doc(hidden)]
+    pub fn announce_name_servers(&self, addresses: Vec<String>) {
+        let mut machines = self.state.lock();
+        if machines.outboxes.name_servers != addresses {
+            machines.outboxes.name_servers = addresses;
+            machines.outboxes.shutdown();
+        }
     }
 }
 

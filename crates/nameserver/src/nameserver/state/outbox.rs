@@ -30,6 +30,8 @@ pub struct Outboxes {
     streams: u64,
     /// Sessions that were asked to reconnect.
     probes: HashMap<SessionId, watch::Sender<()>>,
+    /// The addresses that each new stream announces.
+    pub(crate) name_servers: Vec<String>,
 }
 
 struct Outbox {

@@ -1,7 +1,8 @@
 //! Copies a whole file system between PostgreSQL and a SQLite file.
 //!
-//! A copy has the ID, the position and the history of its source. It has no sessions, so clients
-//! open new ones, and no reference counts, so the next name server recounts.
+//! A copy has the ID, the position and the history of its source. It has no reference counts, so the
+//! next name server recounts. A move also carries the sessions, so that clients see only a restart.
+//! A backup does not, because its clients open new ones.
 
 use super::address::APPLICATION;
 use super::changes::Changes;
@@ -15,9 +16,9 @@ use crate::metadata::codec::{past, stripe};
 use crate::metadata::number_names::{COUNTED_EPOCH, MOVED, PERSISTENT_LOCKS_USED_KEY};
 use crate::metadata::path_records;
 use crate::metadata::records::Scan;
-use crate::metadata::{Batch, Durability, MetaStore, Read, Row, SqliteStore};
+use crate::metadata::{Batch, Durability, MetaStore, Read, Recovered, Row, SqliteStore};
 use dfs_core::extent::{Extent, ObjectName};
-use dfs_core::{Code, FsError, Ino, Result, Seq};
+use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -73,6 +74,24 @@ impl<'a> Batcher<'a> {
         self.flush_if_full()
     }
 
+    fn add_sessions(&mut self, recovered: Recovered) -> Result<()> {
+        for row in recovered.sessions {
+            self.batch.sessions.insert(row.sid, Some(row));
+            self.flush_if_full()?;
+        }
+        recovered.lost.into_iter().try_for_each(|row| {
+            self.batch.lost.insert(row);
+            self.flush_if_full()
+        })
+    }
+
+    /// The table of stored replies also holds the delegations.
+    fn add_answer(&mut self, key: (SessionId, OpId), answer: Vec<u8>) -> Result<()> {
+        self.bytes += answer.len() as u64;
+        self.batch.answers.insert(key, answer);
+        self.flush_if_full()
+    }
+
     fn flush_if_full(&mut self) -> Result<()> {
         self.rows += 1;
         if self.rows < BATCH_ROWS && self.bytes < BATCH_BYTES { Ok(()) } else { self.flush() }
@@ -87,6 +106,21 @@ impl<'a> Batcher<'a> {
 impl PostgresStore {
     /// See [`MetaStore::copy_to`].
     pub(super) fn export(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        self.write_file(path, None, each)
+    }
+
+    /// Like [`MetaStore::copy_to`], but with the sessions. Nothing else may use this database.
+    #[doc(hidden)]
+    pub fn move_to(&self, path: &Path) -> Result<()> {
+        self.write_file(path, Some(self.recovered()?), &mut |_| {})
+    }
+
+    fn write_file(
+        &self,
+        path: &Path,
+        sessions: Option<Recovered>,
+        each: &mut dyn FnMut(ObjectName),
+    ) -> Result<()> {
         let snapshot = self.snapshot()?;
         let Position { epoch, seq, .. } = snapshot.position;
         let copy = SqliteStore::open(path)?;
@@ -118,6 +152,14 @@ impl PostgresStore {
             let (name, value) = table::number_of(row?);
             rows.add_number(name, value)
         })?;
+        if let Some(sessions) = sessions {
+            rows.add_sessions(sessions)?;
+            snapshot.rows(&table::ANSWER, "", |row| {
+                let row = row?;
+                let [sid, op] = [0, 1].map(|column| row.get::<_, i64>(column).cast_unsigned());
+                rows.add_answer((SessionId(sid), OpId(op)), row.get(2))
+            })?;
+        }
         rows.flush()?;
         copy.finish()
     }
@@ -226,5 +268,7 @@ fn read_all(source: &SqliteStore, rows: &mut Batcher) -> Result<()> {
     for (name, value) in source.numbers()? {
         rows.add_number(name, value)?;
     }
+    rows.add_sessions(source.recover()?)?;
+    source.each_answer(|key, answer| rows.add_answer(key, answer))?;
     rows.flush()
 }

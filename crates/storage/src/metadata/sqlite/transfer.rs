@@ -3,7 +3,7 @@
 use super::schema::{Leader, loaded};
 use super::{SqliteStore, failed, tables};
 use crate::metadata::logged;
-use dfs_core::{Result, Seq};
+use dfs_core::{OpId, Result, Seq, SessionId};
 
 impl SqliteStore {
     /// The sequence number of the last commit.
@@ -19,6 +19,19 @@ impl SqliteStore {
         })?;
         numbers.retain(|(name, _)| !logged::POSITION.contains(&name.as_str()));
         Ok(numbers)
+    }
+
+    /// Calls `each` for every stored reply.
+    pub(crate) fn each_answer(
+        &self,
+        mut each: impl FnMut((SessionId, OpId), Vec<u8>) -> Result<()>,
+    ) -> Result<()> {
+        tables::ANSWER.scan(&self.readers.acquire(), "SELECT * FROM answer", (), |row| {
+            let (key, answer) = tables::ANSWER.parse(row, |row| {
+                Ok(Ok(((SessionId(loaded(row, 0)?), OpId(loaded(row, 1)?)), row.get(2)?)))
+            })?;
+            each(key, answer)
+        })
     }
 
     /// Gives a new store the leader epoch of the store that it will be a copy of.
