@@ -47,8 +47,7 @@ impl StoreService {
         let (memory, server) = (RequestMemory::default(), BypassCodec::new(server, "Create"));
         let routes = Routes::new(Bounded::new(&memory, FieldLimit::REQUEST, server))
             .add_service(super::reflection());
-        let other = |uri: axum::http::Uri| async move { super::gate::not_at_store(uri.path()) };
-        routes.into_axum_router().fallback(other).into()
+        super::gate::with_store_fallback(routes)
     }
 }
 

@@ -5,7 +5,7 @@ use super::{Services, StoreService};
 use crate::auth::{Peer, StoreRole};
 use axum::Router;
 use axum::body::Body;
-use axum::http::{Request, Response};
+use axum::http::{Request, Response, Uri};
 use dfs_core::{Code, FsError};
 use dfs_proto::status;
 use std::convert::Infallible;
@@ -50,16 +50,24 @@ impl StoreService {
     }
 }
 
-/// Whether a client's call is meant for a name server. A registering store recognizes another store
-/// by the status for an unknown call.
+/// Whether a client's call is meant for a name server. A store recognizes another store by the
+/// status for an unknown call, so it keeps getting that for the rest of `NameServer`.
 fn is_for_name_server(path: &str) -> bool {
-    let is_client_call = |call: &str| !call.starts_with("NameServer/Register");
-    path.strip_prefix("/dfs.v1.")
-        .is_some_and(|it| !it.starts_with("FileStore/") && is_client_call(it))
+    match path.strip_prefix("/dfs.v1.").and_then(|call| call.split_once('/')) {
+        Some(("NameServer", call)) => ["Stores", "Drain", "SetMaintenance"].contains(&call),
+        Some((service, _)) => service != "FileStore",
+        None => false,
+    }
+}
+
+/// Makes a file store explain its role to the callers of other services.
+pub(super) fn with_store_fallback(routes: Routes) -> Routes {
+    let other = |uri: Uri| async move { not_at_store(uri.path()) };
+    routes.into_axum_router().fallback(other).into()
 }
 
 /// The reply of a file store to a call of a service that it does not have.
-pub(super) fn not_at_store(path: &str) -> Response<tonic::body::Body> {
+fn not_at_store(path: &str) -> Response<tonic::body::Body> {
     let text = "this address is a file store: use the address of a name server";
     match is_for_name_server(path) {
         true => status::refused(&FsError::new(Code::NotPermitted, text)).into_http(),
