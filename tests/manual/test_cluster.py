@@ -48,7 +48,8 @@ def test_server_grows_into_a_cluster(network: Network) -> None:
     start_services(network.boot("db"))
     server, laptop = network.installed("server"), network.installed("laptop")
     serve_other_machines(Page(INSTALL), server, laptop)
-    laptop.type(f"echo small >/mnt/dfs/small && {LARGE_FILE} >/mnt/dfs/large && umount /mnt/dfs")
+    laptop.type(f"echo small >/mnt/dfs/small && {LARGE_FILE} >/mnt/dfs/large")
+    laptop.type("exec 3>/mnt/dfs/open && flock 3 && echo before >&3")
     server.stop_servers()
 
     old_host, standby, store, check, mount = page.section("Growing a server into a cluster")
@@ -61,6 +62,7 @@ def test_server_grows_into_a_cluster(network: Network) -> None:
     assert sum(line.startswith("dfs") for line in typed) <= 2 * SERVERS
     server.eventually("test $(dfs stores | grep -c '^ok') = 3 && dfs health")
     when_replicated(check, server)
+    laptop.type("echo after >&3 && sync /mnt/dfs/open && exec 3>&- && umount /mnt/dfs")
     laptop.run(mount)
     when_replicated(page.section("Maintenance")[0], server)
     page.assert_complete()
@@ -70,5 +72,6 @@ def test_server_grows_into_a_cluster(network: Network) -> None:
     server.switch_off()
     laptop.type(f"{LARGE_FILE} >/mnt/dfs/last && sync /mnt/dfs/last")
     assert laptop.type("cat /mnt/dfs/small") == "small\n"
+    assert laptop.type("cat /mnt/dfs/open") == "before\nafter\n"
     for name in "large", "later", "last":
         laptop.type(f"dfs cat --server {NAME_SERVERS} /{name} | cmp - <({LARGE_FILE})")

@@ -1,13 +1,18 @@
 //! A single server with authentication becomes a file store. `tests/manual` has the whole growth.
 
-use super::services::{STEP, content, until_metric};
-use super::{LIMIT, postgresql};
+use super::services::{STEP, content, until_metric, write_synced};
+use super::{Engines, LIMIT, postgresql};
+use dfs_tests::mount::Mount;
 use dfs_tests::secured::administer;
 use dfs_tests::server::{Server, ServerBuilder, free_address};
 use dfs_tests::world::{self, World};
 use dfs_tests::{programs, shell, wait};
+use nix::sched::{CloneFlags, unshare};
 use std::fs;
+use std::io::Write;
 use std::process::Command;
+use std::sync::mpsc;
+use std::thread;
 
 /// Runs `dfs` with the login from before the growth.
 fn dfs(w: &World, line: &str) {
@@ -120,6 +125,84 @@ fn regression_server_with_a_ca_joins_only_its_own_cluster_as_a_store() {
         names.start();
         until_metric(&store, "dfs_filestore_registered 1");
         assert_readable(w, &names);
+    });
+}
+
+/// Has a locked file with unsaved data, and a waiting call, from `stop` until after `start`.
+fn work_through<T>(mount: &Mount, name: &str, stop: impl FnOnce(), start: impl FnOnce() -> T) -> T {
+    let (path, other) = (mount.at(name), mount.at(format!("{name}.waiting")));
+    let ((opened, is_open), (stopped, is_stopped)) = (mpsc::channel(), mpsc::channel());
+    let program = thread::spawn(move || {
+        // A new server would otherwise inherit the file, and wait for itself when it closes that.
+        unshare(CloneFlags::CLONE_FILES).unwrap();
+        let mut file = fs::File::create(path).unwrap();
+        file.lock().unwrap();
+        file.sync_all().unwrap();
+        file.write_all(&content(2)).unwrap();
+        opened.send(()).unwrap();
+        is_stopped.recv().unwrap();
+        write_synced(&other, 3).unwrap();
+        file.write_all(b"end").unwrap();
+        file.sync_all().unwrap();
+    });
+    is_open.recv().unwrap();
+    stop();
+    stopped.send(()).unwrap();
+    let started = start();
+    program.join().unwrap();
+    assert!(fs::read(mount.at(name)).unwrap() == [&content(2)[..], b"end"].concat());
+    assert!(!mount.log().contains("new session"), "{}", mount.log());
+    started
+}
+
+#[test]
+fn regression_mount_works_through_the_growth_and_follows_the_first_failover() {
+    world::run(LIMIT, |w| {
+        let (engines, old) = (Engines::start(), single_server(w));
+        old.start();
+        let invite = format!("invite={}", administer(old.data(), "invite laptop --root"));
+        let mount = w.mount_builder(&old, "a").option(invite).option("log=info").start();
+        let name_server = |name| engines.name_server(w, name).arg("--num-file-servers=1");
+        let grow = || {
+            assert_eq!(on_old(w, &["metadata", "--to", &engines.database]), None);
+            let leader = name_server("names").at(old.address()).start();
+            (leader, old_server(w).arg("--role=store").arg(engines.oracle()).start())
+        };
+        let (leader, _store) =
+            work_through(&mount, "grown", || assert!(old.stop().success()), grow);
+
+        let invitation = administer(leader.data(), "invite standby --name-server");
+        let standby = name_server("standby").args(["--join", &invitation]).start_standby();
+        wait::until_true(STEP, "the mount knows it", || mount.log().contains(&standby.source()));
+        // ZooKeeper names the dead leader for some seconds.
+        let revoke = || administer(standby.data(), "revoke client");
+        work_through(&mount, "failed over", || leader.kill(), revoke);
+        assert!(!administer(standby.data(), "clients").contains("client "));
+
+        let log = |name: &str| fs::read_to_string(w.dir().join(name)).unwrap();
+        assert!(
+            !log("old.log").contains("timed out") && !log("names.log").contains("earlier copy")
+        );
+        assert!(log("names.log").contains(r#"event="join" who="standby""#), "{}", log("names.log"));
+    });
+}
+
+#[test]
+fn regression_mount_works_through_a_move_out_of_the_database() {
+    world::run(LIMIT, |w| {
+        let (postgresql, new) = (postgresql::Server::start(), w.dir().join("new"));
+        let database = postgresql.database();
+        let builder = w.server_builder().data(&w.dir().join("names"));
+        let names = builder.args(["--role=name", "--metadata", &database]).start();
+        let _store = super::store(w, &names, "store");
+        let move_back = || {
+            let mut command = Command::new(programs::ours("dfs-server"));
+            command.args(["metadata", "--from", &database, "--data"]).arg(&new);
+            assert!(shell::output_within(STEP, command).status.success());
+            shell::script(STEP, w.dir(), "test ! -d names/security || cp -a names/security new/");
+            w.server_builder().data(&new).at(names.address()).arg("--role=name").start()
+        };
+        work_through(&w.mount(&names, "a"), "moved", || names.kill(), move_back);
     });
 }
 
