@@ -4,7 +4,7 @@
 use super::local::LocalReplicas;
 use crate::clock::{Clock, SystemClock};
 use dfs_core::outcome::Verdict;
-use dfs_core::{Code, Result};
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::{StoreCondition, StoreInfo};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,20 @@ impl LocalReplicas {
         let fault = fault.filter(|_| self.objects.room() != Ok(0));
         let result = fault.map_or(Ok(()), |error| Err(error.message.clone()));
         self.indexing.lock().record(SystemClock.now(), result);
+    }
+
+    pub(super) fn note_renewal(&self, error: Option<&FsError>) {
+        let result = error.map_or(Ok(()), |error| Err(error.message.clone()));
+        self.renewal.lock().record(SystemClock.now(), result);
+    }
+
+    /// The error of certificate renewal. A single one, as during a failover, does not count.
+    fn certificate_error(&self) -> String {
+        let outcome = self.renewal.lock();
+        match outcome.verdict(SystemClock.now(), Duration::MAX) {
+            Verdict::Failing { cause, .. } if outcome.failures() > 1 => cause,
+            _ => String::new(),
+        }
     }
 
     /// Tries a failed index again, because no new data arrives that would.
@@ -83,6 +97,7 @@ impl LocalReplicas {
         // Two zeros would mean that the store does not measure its space.
         info.free_bytes = info.free_bytes.max(u64::from(info.stored_bytes == 0));
         (info.read_bytes, info.written_bytes) = self.objects.transferred();
+        info.certificate_error = self.certificate_error();
         let unreachable = self.reporter.peers().replicator().unreachable_for(UNREACHABLE_AFTER);
         StoreInfo { condition: condition.0.into(), fault: condition.1, unreachable, ..info }
     }

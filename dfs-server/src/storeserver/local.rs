@@ -23,6 +23,8 @@ pub(super) struct LocalReplicas {
     pub(super) drain: DrainGate,
     /// The outcome of writes to the index.
     pub(super) indexing: Mutex<Outcome>,
+    /// The outcome of certificate renewal.
+    pub(super) renewal: Mutex<Outcome>,
 }
 
 impl LocalReplicas {

@@ -93,9 +93,16 @@ impl FileStore {
         let drain = DrainGate::default();
         // A drain outlasts a restart, also while no name server is reachable.
         drain.update(&address, Some(&view.info()), false);
-        let (local, indexing) = (objects.clone(), Default::default());
-        let local =
-            Arc::new(LocalReplicas { objects: local, copies, reporter, threads, drain, indexing });
+        let (local, (indexing, renewal)) = (objects.clone(), Default::default());
+        let local = Arc::new(LocalReplicas {
+            objects: local,
+            copies,
+            reporter,
+            threads,
+            drain,
+            indexing,
+            renewal,
+        });
         Arc::new(FileStore {
             binding: Binding::new(local.clone(), view.clone()),
             store_id: StoreId::default(),
@@ -113,6 +120,11 @@ impl FileStore {
     /// The name server that answered last.
     pub fn leader(&self) -> Option<String> {
         self.local.reporter.leader()
+    }
+
+    /// Records an attempt to renew the certificate, so that heartbeats report a lasting failure.
+    pub(crate) fn note_renewal(&self, error: Option<&FsError>) {
+        self.local.note_renewal(error);
     }
 
     /// Refuses a peer that is not a server of this cluster.

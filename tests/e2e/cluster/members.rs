@@ -214,5 +214,10 @@ fn regression_cluster_replicates_across_two_renewals_of_every_certificate() {
             wait::until_true(STEP, "three replicas", || dfs("health".into()).status.success());
         }
         assert!(stores.iter().all(|store| objects(store) >= 3));
+        fs::write(stores[0].data().join("security/client.crt"), "corrupt").unwrap();
+        wait::until_true(STEP, "health reports the failed renewal", || {
+            wait::pause(std::time::Duration::from_millis(100));
+            names.metrics().contains(r#"dfs_health_status{check="certificates"} 2"#)
+        });
     });
 }

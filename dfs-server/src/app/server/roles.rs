@@ -110,7 +110,9 @@ async fn store_metrics(store: Arc<FileStore>) -> dfs_core::Result<String> {
 async fn keep_certified(joined: Arc<StoreIdentity>, store: Arc<FileStore>) {
     loop {
         if let Some(names) = store.leader() {
-            match joined.renew(&names).await {
+            let renewed = joined.renew(&names).await;
+            store.note_renewal(renewed.as_ref().err());
+            match renewed {
                 Ok(true) => tracing::info!("the certificate was renewed"),
                 Ok(false) => {}
                 Err(error) => tracing::warn!(%error, "cannot renew the certificate"),
