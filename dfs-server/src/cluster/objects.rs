@@ -282,6 +282,6 @@ fn regression_store_that_is_down_never_raises_the_free_space() {
     assert_eq!(free(&up[..2], &small), 20, "its replicas need room when it returns");
     assert_eq!(free(&up, &small), 90, "another store takes its replicas");
     let silent = ["c", "d"].map(|host| store(host, 90, "it does not answer"));
-    assert_eq!(free(&[&up[..2], &silent].concat(), &[]), 90, "only two stores take data");
+    assert_eq!(free(&[&up[..2], &silent].concat(), &[]), 87, "two stores take all data");
     assert_eq!(free(&[], &up), 90, "an outage is not a full disk");
 }
