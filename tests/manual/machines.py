@@ -20,7 +20,7 @@ HERE = Path(__file__).resolve().parent
 # The location of `Network.shared` on every machine.
 SHARED = Path("/run/manual")
 ROUTER = "192.0.2.254"
-NAMES = ["server", "laptop", "desktop", "spare", "store1", "store2", "names2", "db"]
+NAMES = ["server", "laptop", "desktop", "spare", "store1", "store2", "names2", "db", "gateway"]
 # Further names of a machine.
 ALIASES = {"db": " zk1 zk2 zk3"}
 ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(NAMES, 1)}
