@@ -47,7 +47,6 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "crates/client/src/cache/exclusive.rs",
             "dfs-fuse/src/driver/",
-            "dfs-server/src/app/server/signals.rs",
             "dfs-fuse/src/notifier/sink.rs",
             "proto/src/link/socket.rs",
             "tests/sim/src/disk.rs",
@@ -88,7 +87,6 @@ const OWNERS: &[(&str, &[&str])] = &[
         "nix",
         &[
             "dfs-server/src/app/cli/values.rs",
-            "dfs-server/src/app/server/signals.rs",
             "crates/nameserver/src/clock.rs",
             "crates/storage/src/datadir.rs",
             "crates/storage/src/disk/mod.rs",

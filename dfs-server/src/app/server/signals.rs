@@ -2,14 +2,17 @@
 
 use crate::tasks::Tasks;
 use anyhow::Result;
-use nix::libc;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
+use std::ffi::c_int;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Set by a stop signal. The process then exits where it would restart.
-static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+static IS_STOPPING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 /// Set before the process replaces itself. A stop signal then ends it immediately.
-static IS_RESTARTING: AtomicBool = AtomicBool::new(false);
+static IS_RESTARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Records that the process must exit instead of restarting.
 pub(super) fn note_stop() {
@@ -30,17 +33,9 @@ pub(super) fn exit_on_stop() {
 }
 
 /// Records a stop signal in its handler, because the runtime has ended before a restart.
-#[allow(unsafe_code)]
-fn record_stops(signal: libc::c_int) -> std::io::Result<()> {
-    let handler = || {
-        note_stop();
-        if IS_RESTARTING.load(Ordering::SeqCst) {
-            // SAFETY: `_exit` has no preconditions.
-            unsafe { libc::_exit(0) }
-        }
-    };
-    // SAFETY: atomics and `_exit` are async-signal-safe, and the handler cannot panic.
-    unsafe { signal_hook_registry::register(signal, handler) }.map(drop)
+fn record_stops(signal: c_int) -> std::io::Result<()> {
+    flag::register(signal, IS_STOPPING.clone())?;
+    flag::register_conditional_shutdown(signal, 0, IS_RESTARTING.clone()).map(drop)
 }
 
 /// Receives the requests to stop.
@@ -61,7 +56,7 @@ impl Signals {
         });
         let terminate = signal(SignalKind::terminate())?;
         let interrupt = signal(SignalKind::interrupt())?;
-        [libc::SIGTERM, libc::SIGINT].into_iter().try_for_each(record_stops)?;
+        [SIGTERM, SIGINT].into_iter().try_for_each(record_stops)?;
         Ok(Signals { terminate, interrupt })
     }
 
@@ -81,6 +76,6 @@ fn regression_stop_signal_is_recorded_after_the_runtime_has_ended() {
     let signals = runtime.block_on(async { Signals::install(&Tasks::default()) }).unwrap();
     drop((signals, runtime));
     assert!(!is_stopping());
-    nix::sys::signal::raise(nix::sys::signal::SIGTERM).unwrap();
+    signal_hook::low_level::raise(SIGTERM).unwrap();
     assert!(is_stopping());
 }
