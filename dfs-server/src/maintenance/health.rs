@@ -65,8 +65,7 @@ const CHECKS: &[Check] = &[
     timers,
 ];
 /// The checks whose failure makes calls wait or fail.
-const OBSTACLES: &[Check] =
-    &[outcomes::commits, outcomes::disk_writes, stores::obstacle, placement];
+const OBSTACLES: &[Check] = &[outcomes::commits, outcomes::disk_writes, stores::check, placement];
 
 type Check = fn(&Context<'_>) -> Option<HealthCheck>;
 

@@ -1,6 +1,6 @@
 //! The check `stores`: whether each file store works, and what to do about one that does not.
 
-use super::{Context, failed, outcomes, passed, warning};
+use super::{Context, failed, outcomes, passed};
 use dfs_proto::v1::{HealthCheck, StoreCondition, StoreInfo};
 use std::collections::BTreeSet;
 
@@ -51,16 +51,12 @@ pub(super) fn check(context: &Context<'_>) -> Option<HealthCheck> {
     } else if !read_only.is_empty() {
         failed("stores", found, READ_ONLY_HINT)
     } else if registering.is_subset(&pending) {
+        // Not a warning: a rolling upgrade stops the next server as soon as health passes.
         let hint = "the name server has just started; stop no other server until this passes";
-        warning("stores", format!("not known yet: {found}"), hint)
+        failed("stores", format!("not known yet: {found}"), hint)
     } else {
         failed("stores", found, "wait until the stores have listed their replicas")
     })
-}
-
-/// Like [`check`], but fails instead of warning: calls also wait for stores that are registering.
-pub(super) fn obstacle(context: &Context<'_>) -> Option<HealthCheck> {
-    check(context).map(|it| HealthCheck { ok: it.ok && !it.warning, warning: false, ..it })
 }
 
 /// Fails if a store cannot renew its certificate, without which it will be refused.
