@@ -183,5 +183,6 @@ SUITES = [
     Suite("planted", LONG, "the simulator finds every planted fault"),
     Suite("guest", LONG, "the package, its systemd units and a reboot in an emulated Debian 12"),
     Suite("gateways", LONG, "the guides for Samba, NFS-Ganesha and SFTP, and smbtorture"),
+    Suite("containers", LONG, "the guide to Docker, Podman and Kubernetes, in an emulated machine"),
     Suite("conformance", LONG, "third-party suites and our largest tests, against a local disk"),
 ]
