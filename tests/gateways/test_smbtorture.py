@@ -8,10 +8,11 @@ from pages import Page
 from test_samba import PASSWORD, smbclient, start_samba
 
 # The suites for oplocks, leases and durable handles are absent, because the guide disables those.
-# smb2.notify hangs, also on a local disk. smb2.dir runs in parts, to stay within the time limit.
+# smb2.notify hangs, also on a local disk. smb2.dir runs in parts to stay within the time limit,
+# without large-files, which takes minutes on the debug build.
 SMB2 = """acls compound connect create delete-on-close-perms fileid getinfo ioctl lock read rename
     rw setinfo sharemode streams timestamps
-    dir.find dir.fixed dir.one dir.many dir.modify dir.sorted dir.large-files"""
+    dir.find dir.fixed dir.one dir.many dir.modify dir.sorted"""
 SUITES = [f"smb2.{name}" for name in SMB2.split()] + ["vfs.fruit"]
 SHARES = {"dfs": f"{OFFICE}/alice", "disk": "/srv/alice"}
 # Most tests ask for full control of their files, which Samba grants only with the execute bit or a
