@@ -6,6 +6,8 @@
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 RUST_MIN=1.95
+# The oldest glibc on which the programs of scripts/release run.
+GLIBC_MIN=2.28
 SERVER_START_S=20
 STOP_S=70
 
@@ -142,6 +144,11 @@ trial_mount() (
     fi
 )
 
+workspace_version() { sed -n 's/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml"; }
+
+# Prints nothing outside a clone.
+short_commit() { git -C "$ROOT" rev-parse --short=10 HEAD 2>/dev/null || true; }
+
 # build PROFILE: builds the programs and sets BIN to their folder, unless DFS_BIN_DIR names one
 # that has them. A debug build is a part of the build of scripts/test, and takes further cargo
 # targets as arguments. Cargo shares dependencies only if their features are equal: that needs the
@@ -152,7 +159,7 @@ build() {
     BIN=${DFS_BIN_DIR:-}
     [ -z "$BIN" ] || return 0
     # `--version` names it. Not where one builds after each change: it would build everything anew.
-    [ "$1" = debug ] || commit=(DFS_COMMIT="$(git -C "$ROOT" rev-parse --short=10 HEAD 2>/dev/null || true)")
+    [ "$1" = debug ] || commit=(DFS_COMMIT="$(short_commit)")
     (cd "$ROOT" && env "${commit[@]}" cargo build "${what[@]}")
     if [ "$1" = release ] && have krb5-config && have clang; then
         (cd "$ROOT" && cargo build --release -p dfs-krb5 --features gssapi)

@@ -184,5 +184,6 @@ SUITES = [
     Suite("guest", LONG, "the package, its systemd units and a reboot in an emulated Debian 12"),
     Suite("gateways", LONG, "the guides for Samba, NFS-Ganesha and SFTP, and smbtorture"),
     Suite("containers", LONG, "the guide to Docker, Podman and Kubernetes, in an emulated machine"),
+    Suite("release", LONG, "the archive, package, wheel and image install", needs_programs=False),
     Suite("conformance", LONG, "third-party suites and our largest tests, against a local disk"),
 ]

@@ -28,7 +28,7 @@ def serve_other_machines(guide: Page, server: Machine, client: Machine) -> None:
 def test_readme(network: Network) -> None:
     page = Page("README.md")
     first_shell, second_shell, fstab = page.section("Install")
-    server = network.boot("server")
+    server = network.installed("server")
     assert "127.0.0.1:7440" in server.run(first_shell)[-1]
     assert "hello\n" in server.run(second_shell)
     server.type("! findmnt /mnt/dfs")
