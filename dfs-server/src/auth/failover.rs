@@ -75,7 +75,7 @@ fn runtime() -> Result<Runtime> {
 
 /// The result of [`connect_to_leader`].
 enum Leader {
-    Connected(String, AtLeader, RecordsRep),
+    Connected(String, Box<AtLeader>, RecordsRep),
     /// ZooKeeper names no leader, or fails with this error.
     Unknown(Option<FsError>),
 }
@@ -101,7 +101,7 @@ async fn connect_to_leader(cluster: &str, data: &Path, directory: &Path) -> Resu
                 leaderless_since = None;
                 let error = match Box::pin(AtLeader::connect(&leader, &own)).await {
                     Ok((at_leader, reply)) => {
-                        return Ok(Leader::Connected(leader, at_leader, reply));
+                        return Ok(Leader::Connected(leader, Box::new(at_leader), reply));
                     }
                     Err(error) => error,
                 };
@@ -143,7 +143,7 @@ impl Access {
         let runtime = runtime()?;
         let found = runtime.block_on(Box::pin(connect_to_leader(&cluster, data, directory)))?;
         let (leader, at_leader, reply) = match found {
-            Leader::Connected(leader, at_leader, reply) => (leader, at_leader, reply),
+            Leader::Connected(leader, at_leader, reply) => (leader, *at_leader, reply),
             Leader::Unknown(failure) => return access.without_leader(data, failure),
         };
         if !reply.merged {
