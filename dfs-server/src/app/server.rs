@@ -24,7 +24,7 @@ use sd_notify::NotifyState;
 use advertise::{address, reached};
 use bucket::Connection;
 use connections::{Listeners, WorkerPool};
-use election::Term;
+use election::{Candidacy, Term};
 use fitness::Fitness;
 use ports::{Ports, RpcPort};
 use signals::Signals;
@@ -104,8 +104,13 @@ pub fn run(options: &Options) -> Result<()> {
         return Ok(());
     }
     let options = &runtime.block_on(preflight::with_recorded_stores(options, &data))?;
-    let starting = Box::pin(start(options, &data, objects, reserve, bucket, tasks));
-    let started = runtime.block_on(unless_stopped(starting, &mut signals));
+    let candidacy = &Candidacy::default();
+    let mut starting = Box::pin(start(options, &data, objects, reserve, bucket, candidacy, tasks));
+    let started = runtime.block_on(unless_stopped(&mut starting, &mut signals));
+    if started.is_none() {
+        runtime.block_on(candidacy.withdraw());
+    }
+    drop(starting);
     let Some(started) = started else {
         // The start may be waiting for the database. Ending it here is as safe as a crash.
         runtime.shutdown_background();
@@ -148,6 +153,7 @@ async fn start(
     objects: ObjectStore,
     reserve: u64,
     mut bucket: Option<Connection>,
+    candidacy: &Candidacy,
     tasks: &Tasks,
 ) -> Result<StartedServer> {
     let ports = Ports::reserve(options)?;
@@ -161,7 +167,7 @@ async fn start(
     if options.cluster.oracle.is_some() {
         fitness.check_disk(&objects, tasks);
     }
-    let election = Box::pin(election::lead(options, data, &standby, &fitness, tasks));
+    let election = Box::pin(election::lead(options, data, &standby, &fitness, candidacy, tasks));
     let leading = Box::pin(Connection::follow_until(election, &mut bucket, &fitness, data)).await?;
     let settings = Settings {
         durability: options.durability,

@@ -12,12 +12,13 @@ use crate::tasks::Tasks;
 use anyhow::Result;
 use dfs_core::{Code, FsError};
 use dfs_oracle::ZooKeeper;
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::pending;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -122,19 +123,34 @@ async fn until_handover_due(zookeeper: &ZooKeeper, fitness: &Fitness) -> &'stati
     }
 }
 
+/// The ZooKeeper session in which this server stands for election.
+#[derive(Default)]
+pub struct Candidacy(Mutex<Weak<ZooKeeper>>);
+
+impl Candidacy {
+    /// Stops counting as a standby now. The session of a stopped process lasts some seconds more.
+    pub async fn withdraw(&self) {
+        let Some(zookeeper) = self.0.lock().upgrade() else { return };
+        if timeout(PAUSE, Box::pin(zookeeper.withdraw_standby())).await != Ok(Ok(())) {
+            tracing::warn!("this server counts as a standby until its ZooKeeper session expires");
+        }
+    }
+}
+
 /// Waits until this name server is the leader. Returns immediately without `--oracle`.
 pub async fn lead(
     options: &Options,
     data: &Arc<DataDir>,
     standby: &Standby,
     fitness: &Fitness,
+    candidacy: &Candidacy,
     tasks: &Tasks,
 ) -> Result<Leadership> {
     let checks = Box::pin(fitness.keep_checking(options, data));
     tokio::select! {
         biased;
         never = checks, if options.cluster.oracle.is_some() => match never {},
-        led = Box::pin(win_election(options, data, standby, fitness, tasks)) => led,
+        led = Box::pin(win_election(options, data, standby, fitness, candidacy, tasks)) => led,
     }
 }
 
@@ -143,6 +159,7 @@ async fn win_election(
     data: &DataDir,
     standby: &Standby,
     fitness: &Fitness,
+    candidacy: &Candidacy,
     tasks: &Tasks,
 ) -> Result<Leadership> {
     if data.security().is_dir() {
@@ -169,6 +186,7 @@ async fn win_election(
     loop {
         Box::pin(listed_while(options, fitness.until(true))).await;
         let zookeeper = Arc::new(zookeeper(cluster).await);
+        *candidacy.0.lock() = Arc::downgrade(&zookeeper);
         Box::pin(record_address(&zookeeper, &service)).await;
         let led = tokio::select! {
             led = zookeeper.lead(&service, &host, stands_by) => led,
