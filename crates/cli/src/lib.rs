@@ -116,6 +116,12 @@ async fn source(cli: &Cli) -> Result<(Source, ServerChoice)> {
         Some(source) if source.here.is_empty() => ServerChoice::Server,
         Some(_) => ServerChoice::Directory,
     };
+    if named == ServerChoice::Default {
+        // A mount may have followed a failover to a name server that its source does not list.
+        for mount in mounts::all_mounts() {
+            dfs_client::transport::include_known_name_servers(&mount.source.server);
+        }
+    }
     let (chosen, _) = source::choose(&settings)?;
     let source = match (&cli.command, named_source) {
         // A named directory is the other side of the sync, wherever the command is started.

@@ -39,3 +39,8 @@ pub(crate) fn remove(dir: &Path) -> Result<()> {
         _ => Ok(()),
     }
 }
+
+/// Adds text to a private file with one write, so that it needs no lock.
+pub(crate) fn append(path: &Path, text: &str) -> io::Result<()> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+}

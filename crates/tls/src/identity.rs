@@ -15,7 +15,7 @@
 //! HOST:PORT.new/             an incomplete identity; its key is reused if a reply was lost
 //! ```
 
-use crate::disk::{failed, remove, sync, write};
+use crate::disk::{append, failed, remove, sync, write};
 use crate::{Key, Pin, SERVER_NAME, pem};
 use dfs_core::{Code, FsError, Result, source};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -23,7 +23,6 @@ use rustls::pki_types::CertificateDer;
 use std::cmp::Reverse;
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -177,6 +176,17 @@ impl Identities {
         }
     }
 
+    /// Adds name servers to the user's login for `server`. A failure only leaves them unknown.
+    pub fn add_servers(&self, server: &str, hosts: &[String]) {
+        let Some(Ok(dir)) = self.user.as_ref().map(|own| directory_for(own, server)) else {
+            return;
+        };
+        let known = servers_in(&dir);
+        for host in hosts.iter().filter(|host| !known.contains(host)) {
+            let _ = append(&dir.join(SERVERS), &format!("\n{host}"));
+        }
+    }
+
     /// The servers with an address for which the user has an identity of their own. For a cluster
     /// with failover, that is the list of its name servers.
     pub fn servers(&self) -> Vec<String> {
@@ -297,8 +307,7 @@ pub(crate) fn add_alias(dir: &Path, server: &str) {
     if aliases_in(dir).contains(&alias) {
         return;
     }
-    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(dir.join(ALIASES));
-    if file.and_then(|mut file| file.write_all(format!("{alias}\n").as_bytes())).is_err() {
+    if append(&dir.join(ALIASES), &format!("{alias}\n")).is_err() {
         UNSAVED_ALIASES.lock().unwrap_or_else(PoisonError::into_inner).push((alias, dir.into()));
     }
 }

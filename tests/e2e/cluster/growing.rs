@@ -178,6 +178,11 @@ fn regression_mount_works_through_the_growth_and_follows_the_first_failover() {
         let revoke = || administer(standby.data(), "revoke client");
         work_through(&mount, "failed over", || leader.kill(), revoke);
         assert!(!administer(standby.data(), "clients").contains("client "));
+        let mut in_mount = Command::new(programs::ours("dfs"));
+        in_mount.arg("ls").current_dir(mount.path());
+        in_mount.env("DFS_IDENTITIES", w.dir().join("identities-a"));
+        let listed = shell::output_within(STEP, in_mount);
+        assert!(listed.status.success(), "{}", shell::describe(&listed));
 
         let log = |name: &str| fs::read_to_string(w.dir().join(name)).unwrap();
         assert!(

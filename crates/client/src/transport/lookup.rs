@@ -114,7 +114,9 @@ impl Address {
         if others.is_empty() || is_known || server.starts_with(ZOOKEEPER) {
             return;
         }
-        if matches!(Identities::of_caller().find(server), Ok(Some(_))) {
+        let identities = Identities::of_caller();
+        if matches!(identities.find(server), Ok(Some(_))) {
+            identities.add_servers(server, announced);
             tracing::info!(
                 server,
                 others = others.join(","),
@@ -122,6 +124,17 @@ impl Address {
             );
             ANNOUNCED.lock().insert(server.clone(), others);
         }
+    }
+}
+
+/// Lets this process also try the name servers that the login for `server` lists, as a mount of
+/// that address does.
+pub fn include_known_name_servers(server: &str) {
+    let Ok(Some(login)) = Identities::of_caller().find(server) else { return };
+    let is_other = |host: &String| !has_failover(host) && !server.split(',').any(|it| it == host);
+    let others = Vec::from_iter(login.servers.into_iter().filter(is_other));
+    if !others.is_empty() && !server.starts_with(ZOOKEEPER) {
+        ANNOUNCED.lock().insert(server.into(), others);
     }
 }
 

@@ -20,7 +20,7 @@ pub use channel::{Channels, connect_now};
 pub(crate) use channel::{data_channel, session_client};
 pub use connector::{probe, reach, reason, secured, standby_hint};
 pub(crate) use direct::Sent;
-pub use lookup::resolve;
+pub use lookup::{include_known_name_servers, resolve};
 pub use verbs::{Call, Verb};
 pub use waiting::WaitingConnector;
 
