@@ -137,6 +137,22 @@ fn regression_status_follows_the_leader_of_a_zookeeper_mount() {
 }
 
 #[test]
+fn regression_stopped_standby_no_longer_counts_as_ready() {
+    world::run(LIMIT, |w| {
+        let engines = Engines::start();
+        let names = engines.name_server(w, "names").start();
+        let standby = engines.name_server(w, "standby").start_standby();
+        let failover = || {
+            let dfs = Command::new(programs::ours("dfs"));
+            check(&json(w, dfs, &["health", "--server", &names.source()]), "failover")
+        };
+        until("the standby is ready", || failover()["found"] == "a standby is ready");
+        assert!(standby.stop().success());
+        assert_eq!(failover()["warning"], true);
+    });
+}
+
+#[test]
 fn regression_free_space_is_what_fits_with_all_replicas() {
     world::run(LIMIT, |w| {
         let names =
@@ -236,6 +252,7 @@ fn regression_read_only_database_is_named_and_does_not_delay_df() {
         let url = database.database();
         let names = w.server_builder().arg("--role=name").arg(format!("--metadata={url}")).start();
         let _store = store(w, &names, "store");
+        let _mount = w.mount(&names, "a");
         postgresql::sql(&url, "ALTER SYSTEM SET default_transaction_read_only = on");
         postgresql::sql(&url, "SELECT pg_reload_conf()");
         until("health names the cause", || {
@@ -244,6 +261,11 @@ fn regression_read_only_database_is_named_and_does_not_delay_df() {
             assert!(!health.contains("is unreachable"), "{health}");
             health.contains("accepts no writes")
         });
+        let run = |args: &[&str]| json(w, Command::new(programs::ours("dfs")), args);
+        let of_all_mounts = run(&["health"]);
+        assert_eq!(check(&of_all_mounts, "metadata")["ok"], false, "{of_all_mounts}");
+        let status = run(&["status", "--server", &names.source()]);
+        assert!(status["blocked_by"].to_string().contains("accepts no writes"), "{status}");
         let began = std::time::Instant::now();
         assert!(df(w, &names)["total_bytes"].as_u64().unwrap() > 0);
         assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());

@@ -15,6 +15,8 @@ use dfs_proto::v1::{
     GrantInfo, HealthCheck, LockInfo, MountStatusRep, MountStatusReq, ProbeStoresRep,
     ProbeStoresReq, SessionInfo, StatusRep, StoresRep,
 };
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -55,7 +57,7 @@ pub struct Health {
     table: Table,
 }
 
-/// Checks a server and the selected mounts, prints the results, and fails if a check failed.
+/// Checks a server, the selected mounts and their servers, and fails if a check failed.
 /// `named` is the server that the user specified, if any.
 pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()> {
     let mut mounts = Box::pin(select_mounts(args.path.as_deref(), named)).await;
@@ -63,11 +65,16 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
     let (server, must_answer) =
         Box::pin(server_to_query(&mounts, server, args.path.as_deref(), named)).await;
-    let (replies, (of_mounts, probes)) =
-        tokio::join!(query(server), Box::pin(check_mounts(mounts.clone())));
+    let others = mounts.iter().map(|mount| mount.source.server.as_str());
+    let others = BTreeSet::from_iter(others.filter(|other| named.is_none() && *other != server));
+    let (replies, of_others, (of_mounts, probes)) = tokio::join!(
+        query(server),
+        join_all(others.iter().map(|other| Box::pin(query(other)))),
+        Box::pin(check_mounts(mounts.clone()))
+    );
+    let mut seen = BTreeSet::from_iter(replies.as_ref().map(|it| it.status.file_system_id));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
-        Ok(replies) if !replies.obstacles.is_empty() => replies.obstacles,
         Ok(replies) => checks(&replies),
         Err(failure @ Failure::Message(_)) => {
             let found = failure.brief().trim_start_matches("server ").to_owned();
@@ -76,9 +83,16 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
         }
         Err(other) => return Err(other),
     };
-    let stores = checks.iter().find(|check| check.name == "stores").cloned();
+    for (other, replies) in others.into_iter().zip(of_others) {
+        // Two addresses of one file system are reported once. An earlier release reports no ID.
+        let id = replies.as_ref().map_or(0, |it| it.status.file_system_id);
+        if id == 0 || seen.insert(id) {
+            checks.extend(of_mounted_server(other, &replies));
+        }
+    }
+    let stores = Vec::from_iter(checks.iter().filter(|check| check.name == "stores").cloned());
     checks.extend(of_mounts);
-    checks.extend(probes.iter().filter_map(|(at, it)| of_store_access(at, it, stores.as_ref())));
+    checks.extend(probes.iter().filter_map(|(at, it)| of_store_access(at, it, &stores)));
     let mut out = Output::default();
     if args.table.json {
         out.json(&checks.iter().map(json::health_check).collect())?;
@@ -98,6 +112,22 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Reported) }
 }
 
+/// The checks of a mount's server, beginning with its address. The caller may have no login for
+/// it, and the mount's own check reports an outage, so a failed query is only a warning.
+fn of_mounted_server(server: &str, replies: &Result<Replies>) -> Vec<HealthCheck> {
+    let mut found = match replies {
+        Ok(replies) => checks(replies),
+        Err(failure) => {
+            let found = format!("not checked: {}", failure.brief());
+            return vec![HealthCheck { warning: true, ..check("server", true, found, None) }];
+        }
+    };
+    if let Some(first) = found.first_mut() {
+        first.found = format!("{server}: {}", first.found);
+    }
+    found
+}
+
 /// The checks of these mounts, and their probes of the file stores.
 async fn check_mounts(mounts: Vec<Mount>) -> (Vec<HealthCheck>, Vec<(Mount, ProbeStoresRep)>) {
     let (mut checks, mut connected) = (Vec::new(), Vec::new());
@@ -111,14 +141,14 @@ async fn check_mounts(mounts: Vec<Mount>) -> (Vec<HealthCheck>, Vec<(Mount, Prob
     (checks, probes.filter_map(|(mount, answer)| Some((mount, answer.ok()?))).collect())
 }
 
-/// Checks the path from a mount to the file stores, if it uses any. `stores` is the server's own
-/// check, which already reports the stores that are down for everyone.
+/// Checks the path from a mount to the file stores, if it uses any. `stores` are the servers' own
+/// checks, which already report the stores that are down for everyone.
 fn of_store_access(
     mount: &Mount,
     probes: &ProbeStoresRep,
-    stores: Option<&HealthCheck>,
+    stores: &[HealthCheck],
 ) -> Option<HealthCheck> {
-    let reported = stores.map_or("", |check| check.found.as_str()).split([' ', ',', ';']);
+    let reported = stores.iter().flat_map(|check| check.found.split([' ', ',', ';']));
     let is_reported = |store: &&str| reported.clone().any(|word| word == *store);
     let silent = probes.unreachable.iter().map(String::as_str).filter(|it| !is_reported(it));
     let (at, silent) = (text::shown(&mount.at), Vec::from_iter(silent).join(", "));
@@ -127,7 +157,7 @@ fn of_store_access(
         return (probes.probed > 0).then(|| check("store-access", true, found, None));
     }
     let found = format!("{at}: no answer from the file store {silent}");
-    if stores.is_none() {
+    if stores.is_empty() {
         let hint = "check that the store is running, the firewall and the store's --advertise";
         return Some(check("store-access", false, found, Some(hint)));
     }
@@ -137,7 +167,7 @@ fn of_store_access(
 }
 
 /// Whether a check has found that requests for metadata may hang.
-fn blocks_queries(check: &HealthCheck) -> bool {
+pub(super) fn blocks_queries(check: &HealthCheck) -> bool {
     !check.ok && ["metadata", "commits", "disk"].contains(&check.name.as_str())
 }
 
@@ -189,6 +219,9 @@ fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
 }
 
 fn checks(replies: &Replies) -> Vec<HealthCheck> {
+    if !replies.obstacles.is_empty() {
+        return replies.obstacles.clone();
+    }
     let Replies { latency, status, reported, operator, sessions, grants, locks, stores, .. } =
         replies;
     let unreachable = sessions.iter().filter(|session| session.state != "active").count();

@@ -2,6 +2,7 @@
 
 mod mount;
 
+use super::health::blocks_queries;
 use crate::args::Table;
 use crate::mount_request::request_all;
 use crate::same_server::{select_mounts, server_to_query};
@@ -38,7 +39,11 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
     let mut out = Output::default();
     if args.table.json {
         let mut status = match &replies {
-            Some(Ok((status, clients))) => json::status(status, *clients),
+            Some(Ok(Replies { status, clients, blocker })) => {
+                let mut json = json::status(status, *clients);
+                json["blocked_by"] = blocker.as_deref().into();
+                json
+            }
             _ => serde_json::json!({}),
         };
         status["server"] = replies.is_some().then_some(server).into();
@@ -46,8 +51,8 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
         out.json(&status)?;
     } else {
         let mut sections = Vec::new();
-        if let Some(Ok((status, clients))) = &replies {
-            sections.push(rows(server, status, *clients));
+        if let Some(Ok(replies)) = &replies {
+            sections.push(rows(server, replies));
         }
         sections.extend(mounts.iter().map(|mount| mount::rows(&out, mount)));
         for (at, rows) in sections.iter().enumerate() {
@@ -61,15 +66,29 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
     replies.transpose().map(drop)
 }
 
-/// Fetches the server's status and, for operators, the number of clients.
-async fn query(server: &str) -> Result<(StatusRep, Option<usize>)> {
-    let client = Client::connect(server, "status").await?;
-    let clients = client.admin().sessions_if_permitted().await?.map(|sessions| sessions.len());
-    Ok((client.admin().status().await?, clients))
+/// The server's replies to the status queries.
+struct Replies {
+    status: StatusRep,
+    /// The number of clients; only for operators.
+    clients: Option<usize>,
+    /// The failure of the database or the disk for which all calls wait.
+    blocker: Option<String>,
 }
 
-fn rows(server: &str, status: &StatusRep, clients: Option<usize>) -> Vec<Vec<Vec<u8>>> {
-    let state = if status.recovering { "waiting for clients to reconnect" } else { "ready" };
+async fn query(server: &str) -> Result<Replies> {
+    let client = Client::connect(server, "status").await?;
+    let clients = client.admin().sessions_if_permitted().await?.map(|sessions| sessions.len());
+    let obstacles = client.admin().obstacles().await.unwrap_or_default();
+    let blocker = obstacles.into_iter().find(blocks_queries).map(|check| check.found);
+    Ok(Replies { status: client.admin().status().await?, clients, blocker })
+}
+
+fn rows(server: &str, Replies { status, clients, blocker }: &Replies) -> Vec<Vec<Vec<u8>>> {
+    let state = match blocker {
+        Some(cause) => format!("blocked: {}", text::safe(cause.as_bytes())),
+        None if status.recovering => "waiting for clients to reconnect".into(),
+        None => "ready".into(),
+    };
     let up = text::millis(status.up_ms);
     let squash = if status.root_squash { "is nobody (--root-squash)" } else { "is root" };
     let (free, total) = (text::size(status.available_bytes), text::size(status.total_bytes));
