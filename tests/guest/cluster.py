@@ -75,16 +75,16 @@ def start_cluster(image: str, archive: str) -> None:
     }.items():
         Path(name).parent.mkdir(exist_ok=True)
         Path(name).write_text(text)
-    _start("etcd", "etcd --data-dir /root/etcd")
+    start("etcd", "etcd --data-dir /root/etcd")
     run(f"systemctl restart containerd; ctr --namespace k8s.io images import {archive}")
     # It exits if its own startup is too slow.
-    _start("kube-apiserver", f"--property Restart=on-failure {API_SERVER}")
+    start("kube-apiserver", f"--property Restart=on-failure {API_SERVER}")
     eventually(_is_ready)
-    _start("kube-scheduler", f"kube-scheduler {CONTROL_PLANE}")
+    start("kube-scheduler", f"kube-scheduler {CONTROL_PLANE}")
     binder = "--controllers persistentvolume-binder-controller"
-    _start("kube-controller-manager", f"kube-controller-manager {CONTROL_PLANE} {binder}")
+    start("kube-controller-manager", f"kube-controller-manager {CONTROL_PLANE} {binder}")
     node = f"--kubeconfig {KUBECONFIG} --node-ip {NODE_ADDRESS}"
-    _start("kubelet", f"kubelet --config /root/kubelet.json {node}")
+    start("kubelet", f"kubelet --config /root/kubelet.json {node}")
     eventually(lambda: json.loads(_get("/api/v1/nodes"))["items"])
 
 
@@ -104,11 +104,6 @@ def events(pod: str) -> str:
     """Return the reasons and messages of a pod's events."""
     found = json.loads(_get(f"/api/v1/events?fieldSelector=involvedObject.name={pod}"))["items"]
     return "\n".join(f"{event['reason']}: {event['message']}" for event in found)
-
-
-def _start(unit: str, command: str) -> None:
-    """Start a component with a small share of the processor, because dfs has short timeouts."""
-    start(unit, f"--property CPUWeight=30 {command}")
 
 
 def _is_ready() -> bool:
