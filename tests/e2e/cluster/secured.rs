@@ -41,6 +41,9 @@ fn cluster_with_authentication_survives_the_loss_of_a_store() {
             "three replicas of each object"
         );
         stores[0].kill();
+        // Until the name server notices, a client cannot tell this from a firewall, and relays its
+        // writes so that they get all replicas.
+        let asked = || Vec::from_iter(asked().into_iter().filter(|op| *op != "object_create"));
         write(&a, "second", 2);
         // A client with restricted permissions requests authorization for each file.
         fs::write(a.at("private"), vec![3; 200_000]).unwrap();
