@@ -35,6 +35,8 @@ class Container:
         image = json.loads(host.type(f"{BUILDAH} inspect --type image localhost/dfs"))
         self.config = image["Docker"]["config"]
         host.type(f"test -e /srv/volume || cp -a $({BUILDAH} mount {self.name}){DATA} /srv/volume")
+        # Otherwise buildah mounts an anonymous volume over the one that `command` names.
+        host.type(f"{BUILDAH} config --volume {DATA}- {self.name}")
 
     def command(self, *words: str) -> str:
         """Return the host's command line that runs a program in the container."""
@@ -102,6 +104,7 @@ def test_image(network: Network) -> None:
     container.run("dfs fsck")
 
     container.remove(process)
+    host.type("test -e /srv/volume/format")
     container = Container(host)
     container.start()
     host.type(container.health_check())
