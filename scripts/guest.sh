@@ -33,7 +33,7 @@ make_root() {
     base=${CARGO_TARGET_DIR:-$ROOT/target}/$1
     mkdir -p "${base%/*}"
     make_base "$base" "$BASE_PACKAGES,$2"
-    work=$(mktemp -d "$base.XXXXXX")
+    work=$(mktemp -d -p "${base%/*}" --suffix ".$1")
     trap 'rm -rf --one-file-system "$work"' EXIT
     root=$work/root
     cp -al "$base" "$root"
