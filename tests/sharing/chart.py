@@ -9,6 +9,7 @@ from pathlib import Path
 
 import matplotlib
 from matplotlib.figure import Figure
+from matplotlib.ticker import LogLocator, NullLocator
 
 from measure import Sample
 from report import Results, medians
@@ -55,9 +56,11 @@ def draw(results: Results, title: str, path: Path) -> None:
         if found:
             axes.plot(*zip(*found, strict=True), marker, color=colour, label=label, markersize=7)
     axes.set(xscale="log", xlabel="seconds (logarithmic; less is better)", title=title)
+    axes.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
+    axes.xaxis.set_minor_locator(NullLocator())
     axes.xaxis.set_major_formatter("{x:g}")
     axes.set_yticks(range(len(ROWS)), ROWS.values())
-    axes.invert_yaxis()
+    axes.set_ylim(len(ROWS) - 0.5, -0.5)
     axes.grid(color="#dddddd")
     axes.legend(loc="upper center", bbox_to_anchor=(0.4, -0.14), ncol=len(results), frameon=False)
     # The same samples give the same file, and its text stays text.
