@@ -325,7 +325,10 @@ class SeaweedFs(System):
     programs = ("weed",)
     install_hint = "install the conda-forge package seaweedfs and add its bin directory to PATH"
     ports = (8080, 8888, 9333, 18080, 18888, 19333)
-    defects: ClassVar = {"cp-a": "SeaweedFS 4.18 leaves the copies with modes 600 and 700"}
+    defects: ClassVar = {
+        "cp-a": "SeaweedFS 4.18 leaves the copies with modes 600 and 700",
+        "rsync-changed": "SeaweedFS 4.18 gives the copies the current time",
+    }
 
     def start(self) -> None:
         """Start the server."""
