@@ -74,6 +74,8 @@ pub struct Client {
     pub(crate) hooks: OnceLock<Weak<dyn ContentHooks>>,
     pub(crate) open_dirs: OpenDirs,
     pub(crate) succession: Succession,
+    /// Set when the session is closed. Calls that fail after that say nothing about the server.
+    pub(crate) was_unreachable: OnceLock<bool>,
 }
 
 impl Client {
@@ -144,6 +146,7 @@ impl Client {
             promises_lost: Default::default(),
             runtime,
             hooks: OnceLock::new(),
+            was_unreachable: OnceLock::new(),
         }))
     }
 
@@ -164,6 +167,7 @@ impl Client {
         if let Some(hooks) = self.hooks() {
             hooks.shutdown().await;
         }
+        let _ = self.was_unreachable.set(self.is_unreachable());
         self.session.close().await;
     }
 
@@ -189,7 +193,8 @@ impl Client {
 
     /// Whether the server is believed to be unreachable.
     pub(crate) fn is_unreachable(&self) -> bool {
-        self.session.lease_left().is_none() || !self.rpc.is_answering()
+        let now = || self.session.lease_left().is_none() || !self.rpc.is_answering();
+        self.was_unreachable.get().copied().unwrap_or_else(now)
     }
 
     /// Whether a local handle of the file is open.

@@ -101,3 +101,13 @@ fn shutdown_releases_all_leases_in_one_call() {
         assert_eq!(rig.client.rpc.counts().get("release"), Some(&1));
     });
 }
+
+#[test]
+fn regression_call_that_finds_the_session_closed_is_no_outage() {
+    run(async {
+        let (rig, _clock) = Rig::with_idle_leases(true).await;
+        rig.client.shutdown().await;
+        rig.client.session.expired(rig.client.session.identity().sid);
+        assert!(!rig.client.is_unreachable());
+    });
+}

@@ -182,6 +182,7 @@ impl Rig {
             runtime: tokio::runtime::Handle::current(),
             pending: crate::pending::Pending::new(Default::default()),
             succession: Default::default(),
+            was_unreachable: Default::default(),
             following: Default::default(),
             promises_lost: Default::default(),
             open_dirs: crate::client::OpenDirs::new(&session),
