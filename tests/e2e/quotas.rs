@@ -205,6 +205,17 @@ fn regression_write_fails_at_a_full_quota_and_replaces_nothing() {
 }
 
 #[test]
+fn regression_write_to_a_new_file_in_a_delegated_directory_fails_at_the_quota() {
+    with_mounts(
+        r#"
+        dfs mkdir /q; dfs quota set /q --size 66M
+        mkdir a/q/d; echo small > a/q/d/small
+        refused 'error writing' dd if=/dev/zero of=a/q/d/large bs=1M count=70
+        sync a/q/d/large; test "$(stat -c %s b/q/d/large)" = $((65 << 20))"#,
+    );
+}
+
+#[test]
 fn regression_overwrite_fails_above_a_quota_that_was_just_set() {
     with_mounts(
         r#"

@@ -123,7 +123,7 @@ impl LeaseManager {
             return Err(FsError::new(Code::Io, text));
         }
         let version = update.attr.content_ver;
-        file.lock().bytes_max = update.bytes_max;
+        file.lock().set_bytes_max(update.bytes_max);
         self.versions.adopt(file, update).await?;
         file.lock().losses.step(loss::Event::LeaseGranted(version));
         self.record_owner(file, lease_request.creds.uid, held)?;

@@ -27,7 +27,7 @@ use dfs_core::loss::{self, Authors, FileLosses, Reason};
 use dfs_core::name::Name;
 use dfs_core::open_mode::OpenMode;
 use dfs_core::time::Timestamp;
-use dfs_core::{Fence, FsError, Ino};
+use dfs_core::{Fence, FsError, Ino, quota};
 use last_commit::{ChangeTimes, LastCommit};
 use outdated::OutdatedPages;
 use parking_lot::{Mutex, MutexGuard};
@@ -130,6 +130,8 @@ pub(crate) struct State {
     pub(crate) unsure: bool,
     /// The most data that quotas left the file when the server last said so.
     pub(crate) bytes_max: Option<u64>,
+    /// The file is new, and the server has not reported its quotas, as after a deferred create.
+    pub(crate) has_unknown_quotas: bool,
     /// It was logged that the server has no space for the unsaved work.
     pub(crate) logged_no_space: bool,
     /// What it has lost, and the handles and unsaved data that this stops.
@@ -263,6 +265,7 @@ impl State {
             refreshing: false,
             unsure: false,
             bytes_max: None,
+            has_unknown_quotas: false,
             logged_no_space: false,
             losses: FileLosses::default(),
             place: None,
@@ -317,6 +320,18 @@ impl State {
     /// Whether a commit has anything to do.
     pub(crate) fn has_work(&self) -> bool {
         self.machine.is_dirty()
+    }
+
+    /// Records the size that quotas leave the file, as the server has reported it.
+    pub(crate) fn set_bytes_max(&mut self, bytes_max: Option<u64>) {
+        (self.bytes_max, self.has_unknown_quotas) = (bytes_max, false);
+    }
+
+    /// Whether the file may grow to `size` without asking the server about its quotas.
+    pub(crate) fn may_grow_to(&self, size: u64) -> bool {
+        // Directories are delegated only while more than the margin is left.
+        let assumed = self.has_unknown_quotas.then_some(quota::MARGIN.bytes as u64 / 2);
+        self.bytes_max.or(assumed).is_none_or(|max| size <= max)
     }
 
     /// Whether the server may have no room for the unsaved work.

@@ -119,6 +119,7 @@ impl Opener {
     ) -> Result<Opened> {
         let (file, counted) = self.count_new(attr, flags)?;
         self.services.leases.record_owner(&file, creds.uid, held)?;
+        file.lock().has_unknown_quotas = true;
         // No other client can have requested the lease of a file that did not exist.
         file.lock().machine.step(self.services.client.clock.now(), Event::Wanted);
         self.services.dispatcher.step(&file, Event::Granted(held));

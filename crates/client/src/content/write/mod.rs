@@ -131,7 +131,7 @@ impl Writer {
         self.services.client.session.lease_left()?;
         lost_locks::check_write(&self.services, &handle).ok()?;
         let len = data.len() as u64;
-        let may_lack_space = file.lock().bytes_max.is_some_and(|max| off.saturating_add(len) > max);
+        let may_lack_space = !file.lock().may_grow_to(off.saturating_add(len));
         let is_throttled = file.view().working.dirty_bytes() > self.dirty_bound();
         if may_lack_space || is_throttled || !self.services.cache.has_room(len) {
             return None;
@@ -304,14 +304,14 @@ impl Writer {
     async fn check_quota(&self, file: &File, at: WritePosition, len: u64) -> Result<()> {
         let working = Arc::clone(&file.view().working);
         let end = at.offset().unwrap_or(working.size()).saturating_add(len);
-        let fits = end <= working.size() || file.lock().bytes_max.is_none_or(|max| end <= max);
+        let fits = end <= working.size() || file.lock().may_grow_to(end);
         if fits || self.services.client.pending.creates.has(file.ino) {
             return Ok(());
         }
         let request = v1::StatFsReq { ino: file.ino.0, ..v1::StatFsReq::default() };
         let bytes_max =
             Box::pin(self.services.client.call(&system(), request)).await?.file_bytes_max;
-        file.lock().bytes_max = bytes_max;
+        file.lock().set_bytes_max(bytes_max);
         let stored =
             Box::pin(self.services.client.attr(file.ino)).await?.blocks.saturating_mul(512);
         match bytes_max.is_some_and(|max| end.min(stored + working.dirty_bytes() + len) > max) {
