@@ -76,7 +76,8 @@ class Office:
 
     def __init__(self, network: Network) -> None:
         page = Page("docs/guide/gateways.md")
-        [accounts], [start], [mount] = map(page.section, ["Accounts", "The server", "The mount"])
+        [accounts], [start] = map(page.section, ["Accounts", "The server"])
+        mount, directories = page.section("The mount")
         self.network, self.start = network, start.commands()[0]
         self.server, self.gateway = network.boot("server"), network.boot("gateway")
         for machine in self.server, self.gateway:
@@ -84,6 +85,7 @@ class Office:
             machine.run(accounts)
         [invitation] = re.findall(r"dfs-invite:\S+", self.server.run(start)[-1])
         self.gateway.run(mount, {"dfs-invite:…": invitation})
+        self.gateway.run(directories)
         page.assert_complete()
         self.server.type("mkdir -p /mnt/dfs && mount -t dfs localhost:/ /mnt/dfs")
 
