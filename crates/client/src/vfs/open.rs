@@ -82,7 +82,7 @@ impl Vfs {
         let opened =
             self.content.opener.open_created(creds, attr, grant.as_ref().map(held), flags).await?;
         let bytes_max = grant.and_then(|grant| grant.file_bytes_max);
-        self.content.services.files.handles.get(opened.fh)?.file.lock().set_bytes_max(bytes_max);
+        self.content.services.files.handles.get(opened.fh)?.file.lock().bytes_max = bytes_max;
         Ok(opened)
     }
 

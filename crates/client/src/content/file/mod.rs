@@ -130,7 +130,7 @@ pub(crate) struct State {
     pub(crate) unsure: bool,
     /// The most data that quotas left the file when the server last said so.
     pub(crate) bytes_max: Option<u64>,
-    /// The file is new, and the server has not reported its quotas, as after a deferred create.
+    /// The create was deferred, and the server has not reported the file's quotas since.
     pub(crate) has_unknown_quotas: bool,
     /// It was logged that the server has no space for the unsaved work.
     pub(crate) logged_no_space: bool,

@@ -51,7 +51,11 @@ impl Opener {
         self.sender.start_create_timer();
         let (grant, fence) = (GrantId(reserved.fence.0), reserved.fence);
         let held = HeldLease { grant, fence, hold: LEASE_HOLD_MIN };
-        Some(self.open_new(creds, &attr, held, flags).map(|opened| (attr, opened)))
+        let opened = self.open_new(creds, &attr, held, flags);
+        if let Some(file) = self.services.files.find(attr.ino) {
+            file.lock().has_unknown_quotas = true;
+        }
+        Some(opened.map(|opened| (attr, opened)))
     }
 
     /// Implements [`Content::is_work_sent`](crate::content::Content::is_work_sent).
@@ -119,7 +123,6 @@ impl Opener {
     ) -> Result<Opened> {
         let (file, counted) = self.count_new(attr, flags)?;
         self.services.leases.record_owner(&file, creds.uid, held)?;
-        file.lock().has_unknown_quotas = true;
         // No other client can have requested the lease of a file that did not exist.
         file.lock().machine.step(self.services.client.clock.now(), Event::Wanted);
         self.services.dispatcher.step(&file, Event::Granted(held));
