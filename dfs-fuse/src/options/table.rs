@@ -84,7 +84,7 @@ sections! { |o, text|
         "soft" => o.patience = RetryPolicy::Soft(JEOPARDY),
         "soft=TIME" => o.patience = RetryPolicy::Soft(value::time(text)?);
         /// If the server is unreachable at mount time, return and keep trying until the daemon is
-        /// killed, or fail after 5 s. Default: `fg`
+        /// killed, or fail within 5 s. Default: `fg`
         "bg" => o.background = true, "fg" => o.background = false;
         /// [Continue](../guide/mount.md#surviving-a-crash-or-an-upgrade) after a crash or an upgrade
         /// of the daemon. Disables passthrough; not with `write_back=on`. Default: off
