@@ -107,7 +107,7 @@ pub async fn default_source(default: Source) -> Source {
 
 fn known(server: &str, name: &str) -> Result<()> {
     let mount = match local::is_root() {
-        true => format!("mount -t fuse.dfs {server} /mnt"),
+        true => format!("mount -t dfs {server}:/ /mnt"),
         false => format!("dfs-fuse {server} DIR"),
     };
     let mut output = Output::default();
