@@ -28,7 +28,7 @@ fn directory_quota_refuses_every_kind_of_growth_and_no_removal() {
         test "$(df --output=size b/q/below | sed 1d | tr -d ' ')" = 4096
         refused 'quota exceeded' dd if=random of=b/q/written conv=fsync
         rm -f b/q/written
-        refused 'quota' dfs put random /q/put
+        refused 'quota of a parent directory' dfs put random /q/put
         refused 'quota' dfs cp /outside/two /q/copied
         refused 'quota exceeded' mv a/outside a/q/
         refused 'quota exceeded' mv a/outside/two a/q/

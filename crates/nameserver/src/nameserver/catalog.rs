@@ -205,13 +205,15 @@ fn accounts_of_file(view: &dyn Read, file: &Attr) -> Result<Vec<Account>> {
     Ok(accounts)
 }
 
-/// The error for a change that a quota refuses.
+/// The error for a change that a quota refuses. It names no path, because the directory can be
+/// above the one that the client is confined to.
 pub fn exceeded(account: Account) -> FsError {
     let whose = match account {
-        Account::Directory(dir) => format!("inode {dir}"),
+        Account::Directory(_) => "a parent directory".to_owned(),
         _ => account.to_string(),
     };
-    FsError::new(Code::QuotaExceeded, format!("the quota of {whose} is exceeded"))
+    let message = format!("the quota of {whose} has too little room; see `dfs quota list`");
+    FsError::new(Code::QuotaExceeded, message)
 }
 
 impl Catalog {
