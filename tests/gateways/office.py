@@ -84,10 +84,18 @@ class Office:
             machine.type(f"umask 022 && scripts/install --bin {SHARED}/artifacts >/dev/null")
             machine.run(accounts)
         [invitation] = re.findall(r"dfs-invite:\S+", self.server.run(start)[-1])
+        self._assert_fails_without_the_mount(directories)
         self.gateway.run(mount, {"dfs-invite:…": invitation})
         self.gateway.run(directories)
         page.assert_complete()
         self.server.type("mkdir -p /mnt/dfs && mount -t dfs localhost:/ /mnt/dfs")
+
+    def _assert_fails_without_the_mount(self, block: Block) -> None:
+        self.gateway.type("mkdir -p /mnt/dfs")
+        for command in block.commands():
+            assert self.gateway.attempt(command)[0] != 0, command
+        # This fails if a command has created anything.
+        self.gateway.type("rmdir /mnt/dfs")
 
     def stored(self, path: str) -> str:
         """Return the owner, group, mode and text of a file, as the second mount sees them."""
