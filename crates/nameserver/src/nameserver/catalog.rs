@@ -212,8 +212,7 @@ pub fn exceeded(account: Account) -> FsError {
         Account::Directory(_) => "a parent directory".to_owned(),
         _ => account.to_string(),
     };
-    let message = format!("the quota of {whose} has too little room; see `dfs quota list`");
-    FsError::new(Code::QuotaExceeded, message)
+    FsError::new(Code::QuotaExceeded, format!("the quota of {whose} is exceeded"))
 }
 
 impl Catalog {
