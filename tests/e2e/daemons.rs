@@ -4,6 +4,7 @@ use dfs_tests::process::Process;
 use dfs_tests::{admin, fusectl, shell, wait, world};
 use nix::sys::signal::Signal;
 use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -73,6 +74,37 @@ fn exiting_daemon_does_not_unmount_other_mounts() {
         assert!(place.join("next").exists(), "the replacement mount was removed");
         shell::script(LIMIT, w.dir(), "umount mnt-a; umount mnt-a");
         w.say("a mount below and one above outlived it");
+    });
+}
+
+#[test]
+fn regression_terminated_daemon_saves_every_write_that_it_has_acknowledged() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let writers = ["rw", "restart"].map(|option| {
+            let mount = w.mount_builder(&server, option).option(option).start();
+            let mut file = File::create(mount.at(option)).unwrap();
+            file.write_all(b"x").unwrap();
+            let writer = wait::start("the writer", move || {
+                let mut written = 1;
+                while file.write_all(b"x").is_ok() {
+                    written += 1;
+                    std::thread::sleep(Duration::from_micros(100));
+                }
+                written
+            });
+            mount.daemon().signal(Signal::SIGTERM);
+            (option, mount, writer)
+        });
+        let written = writers.map(|(name, mount, writer)| {
+            wait::until_true(LIMIT, "the daemon to exit", || !mount.daemon().is_alive());
+            assert!(!mount.log().contains("not everything is saved"), "{}", mount.log());
+            (name, writer.within(LIMIT))
+        });
+        let other = w.mount(&server, "other");
+        for (name, written) in written {
+            assert_eq!(other.at(name).metadata().unwrap().len(), written, "{name}");
+        }
     });
 }
 

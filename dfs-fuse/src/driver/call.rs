@@ -6,6 +6,7 @@ use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
 use crate::events::Events;
 use crate::requests::busy_poll::RequestGuard;
+use crate::requests::gate::Admitted;
 use crate::requests::waitlist::WaitingRequest;
 use dfs_client::direct_send;
 use dfs_client::interrupt::{self, Interrupt};
@@ -36,6 +37,8 @@ pub struct Call<'a> {
     pub ino: Ino,
     /// Dropped when the request completes or is handed to the runtime.
     pub poll_guard: RequestGuard<'a>,
+    /// Unset if the mount is ending.
+    pub(super) running: Option<Admitted>,
     /// Set if the mount outlives its daemon.
     pub(super) tracked: Option<Tracked>,
     pub(super) admission: Admission,
@@ -85,12 +88,15 @@ impl<'a> Call<'a> {
         if self.ino == self.driver.vfs.root() { self.admitted(Admission::ByWork) } else { self }
     }
 
-    /// Refuses a request of a replay thread that could change something, or of a user that the
-    /// mount does not serve. Returns any other reply.
+    /// Refuses a request of a replay thread that could change something, of a user that the mount
+    /// does not serve, or to a mount that is ending. Returns any other reply.
     fn screen<R: Fail>(&self, reply: R) -> Option<R> {
         match self.tracked {
             // Another error would detach the name of a lookup.
             Some(it) if it.is_stale_replay && self.op != "write" => reply.fail(Errno::EINTR),
+            _ if self.running.is_none() && self.admission != Admission::Unconditional => {
+                reply.fail(Errno::ENOTCONN);
+            }
             _ if self.is_refused() => reply.fail(Errno::EACCES),
             _ if self.replay().is_none() || REPLAY_ALLOWED.contains(&self.op) => {
                 return Some(reply);
@@ -179,6 +185,7 @@ impl<'a> Call<'a> {
             start,
             ino,
             poll_guard,
+            running,
             tracked,
             admission,
             must_finish,
@@ -200,6 +207,7 @@ impl<'a> Call<'a> {
                 Err(error) => fail(op, ino, reply, &error),
             }
             tracked.inspect(|tracked| tracked.answered(&vfs, op));
+            drop(running);
         };
         let task = Box::pin(catch_panics(op, work, send_reply));
         let mut waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);

@@ -33,6 +33,7 @@ use crate::events::{Events, KnownNames};
 use crate::notifier::{Notifier, RecentInodes};
 use crate::requests::busy_poll::BusyPoll;
 use crate::requests::callers;
+use crate::requests::gate::Gate;
 use crate::requests::waitlist::{CHECK_AFTER, WaitList, WaitingRequest};
 use call::Call;
 use dfs_client::vfs::{Entry, Takeover, Vfs};
@@ -63,6 +64,7 @@ pub struct Driver {
     system_calls: Arc<system_calls::SystemCalls>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
+    gate: Arc<Gate>,
     busy_poll: Arc<BusyPoll>,
     events: Option<Arc<Events>>,
     /// Set with events or a handover table.
@@ -158,6 +160,7 @@ impl Driver {
         Ok(Driver {
             created_names: Arc::new(created_names::CreatedNames::new(vfs.clone())),
             resends: resent::Resends::of(vfs.client().table()),
+            gate: Gate::new(waits.clone()),
             vfs,
             runtime,
             numbers,
@@ -219,6 +222,11 @@ impl Driver {
         self.busy_poll.clone()
     }
 
+    /// The gate through which all requests pass.
+    pub(crate) fn gate(&self) -> Arc<Gate> {
+        self.gate.clone()
+    }
+
     /// A handle for diagnostics.
     pub fn diagnostics(&self) -> Diagnostics {
         Diagnostics { waits: self.waits.clone(), backings: self.backings.clone() }
@@ -249,6 +257,7 @@ impl Driver {
             start,
             ino,
             poll_guard,
+            running: self.gate.admit(),
             tracked,
             admission: Admission::Normal,
             must_finish: false,

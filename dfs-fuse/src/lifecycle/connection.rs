@@ -15,6 +15,7 @@ use crate::mount::mounting::{self, OwnMount};
 use crate::mount::{personal, utab};
 use crate::notifier::Device;
 use crate::process::working_directories;
+use crate::requests::gate::Gate;
 use dfs_client::vfs::Vfs;
 use fuser::Session;
 use std::io;
@@ -26,6 +27,7 @@ pub(crate) struct Connection {
     session: Session<Driver>,
     diagnostics: Diagnostics,
     numbers: IdMap,
+    gate: Arc<Gate>,
 }
 
 impl Connection {
@@ -50,6 +52,7 @@ impl Connection {
                 .with_events(events.clone());
             let (numbers, recent_inodes) = driver.entry_builder().parts();
             let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
+            let gate = driver.gate();
             let session = open(driver)?;
             shutdown.follow_cache();
             let device = || session.as_fd().try_clone_to_owned();
@@ -63,7 +66,7 @@ impl Connection {
             }
             shutdown.notifier.attach(Box::new(sink))?;
             events.iter().try_for_each(|events| events.raise_at(mountpoint.clone()))?;
-            Ok(Connection { session, diagnostics, numbers })
+            Ok(Connection { session, diagnostics, numbers, gate })
         };
         start().map_err(|e: io::Error| {
             let why = mounting::explain(&e);
@@ -107,9 +110,13 @@ impl Connection {
                 working_directories::follow(vfs, self.numbers, device.into()),
             );
         }
-        let for_signals = shutdown.clone();
+        let (gate, for_signals) = (self.gate, shutdown.clone());
+        let finish = move || {
+            gate.close();
+            for_signals.finish();
+        };
         // A keeper passes its signals on, so one `killall` would count twice.
-        signals::watch_with(own.clone(), !args.options.restart, move || for_signals.finish())
+        signals::watch_with(own.clone(), !args.options.restart, finish)
             .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
         tracing::info!(source = args.source_text, mountpoint = %mountpoint.display(),
             cache = %location.cache.display(), cache_bytes = location.cache_bytes, "mounted");

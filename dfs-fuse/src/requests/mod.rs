@@ -2,4 +2,5 @@
 
 pub mod busy_poll;
 pub mod callers;
+pub(crate) mod gate;
 pub mod waitlist;

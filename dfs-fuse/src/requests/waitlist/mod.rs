@@ -171,6 +171,12 @@ impl WaitList {
         self.shared.state.lock().ignores_until = Some(Instant::now() + time);
     }
 
+    /// Interrupts every request that a thread waits for.
+    pub(crate) fn interrupt_callers(&self) {
+        let state = self.shared.state.lock();
+        state.waiting.values().filter(|it| it.tid != 0).for_each(|it| it.interrupt.raise());
+    }
+
     /// The waiting requests, oldest first.
     pub fn snapshot(&self) -> Vec<WaitingRequest> {
         self.shared.state.lock().waiting.values().cloned().collect()
