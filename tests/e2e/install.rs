@@ -320,6 +320,17 @@ fn install_unprivileged_users_can_mount_where_permitted() {
         std::fs::create_dir(w.mount(&server, "root").at("a,b")).unwrap();
         succeed(w, &format!("{user} dfs-fuse {source}/a,b {path} -o {options}"), &p);
         succeed(w, &format!("{user} umount {path}"), &p);
+
+        // Without a session, the daemon's record is below `HOME`, which umount(8) removes.
+        let user = format!("{user} env -u XDG_RUNTIME_DIR HOME={}/cache", system.open.display());
+        succeed(w, &format!("{user} dfs-fuse {source} {path} -o {options}"), &p);
+        let exceed = format!(
+            "export DFS_SERVER={source}; dfs mkdir /q; dfs chmod 777 /q; dfs quota set /q --size 1M
+             {user} truncate -s 3M {path}/q/f
+             ! {user} dd if=/dev/urandom of={path}/q/f bs=1M count=3 conv=notrunc"
+        );
+        succeed(w, &exceed, &p);
+        fail(w, &format!("{user} umount {path}"), &p, 32, "not everything is saved: /q/f");
         w.say("a user mounts and unmounts; three refusals say what is needed");
     });
 }

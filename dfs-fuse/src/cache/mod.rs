@@ -3,4 +3,5 @@
 pub mod caches;
 pub mod holder;
 pub mod location;
+mod query;
 pub mod registry;

@@ -2,7 +2,7 @@
 //! describes the daemon, and a record maps the mount point to that directory.
 
 use crate::cache::holder::Holder;
-use crate::cache::{holder, location};
+use crate::cache::{holder, location, query};
 use crate::exit::{Failure, Result};
 use dfs_core::holder::FILE;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -122,7 +122,12 @@ fn in_use(cache: &Path, holder: &Holder, serving: bool) -> String {
              mount another one with cache=DIR",
             mountpoint.display()
         ),
-        _ => format!(
+        Some(mountpoint) => format!(
+            "cache directory {cache} is still in use by process {pid}, which served {}: if a \
+             container, a bind mount or a program still uses that mount, end it and try again",
+            mountpoint.display()
+        ),
+        None => format!(
             "cache directory {cache} is still in use by process {pid}, which is starting or \
              saving its last changes: try again later"
         ),
@@ -160,10 +165,10 @@ pub struct Found {
     lock: File,
 }
 
-/// Finds the daemon of a mount point, which must be canonical. `None` if it has no record or its
-/// daemon is gone.
+/// Finds the daemon of a mount point, which must be canonical. `None` if its daemon is gone.
 pub fn find(mountpoint: &Path) -> Option<Found> {
-    follow(&location::record(mountpoint))
+    // The path of a user's record depends on the environment, and umount(8) removes `HOME`.
+    follow(&location::record(mountpoint)).or_else(|| holder_of(&query::cache_of_mount(mountpoint)?))
 }
 
 /// What the dead daemon of a mount point has left unsaved, if anything.
@@ -197,7 +202,10 @@ fn sweep(dir: &Path) -> std::io::Result<()> {
 }
 
 fn follow(record: &Path) -> Option<Found> {
-    let cache = cache_of(record)?;
+    holder_of(&cache_of(record)?)
+}
+
+fn holder_of(cache: &Path) -> Option<Found> {
     let lock = OpenOptions::new().read(true).write(true).open(cache.join(FILE)).ok()?;
     if lock_within(&lock, Duration::ZERO, || false).unwrap_or(true) {
         return None;
@@ -342,7 +350,7 @@ mod tests {
         let began = Instant::now();
         let wait = Duration::from_millis(100);
         let busy = CacheLock::take(dir.path(), wait).err().unwrap();
-        assert!(began.elapsed() >= wait && busy.message.contains("try again"), "{busy}");
+        assert!(began.elapsed() >= wait && busy.message.contains("a bind mount"), "{busy}");
 
         let serving = Holder { pid, mountpoint: Some("/mnt".into()), ..Holder::default() };
         let text = in_use(Path::new("/c"), &serving, true);
