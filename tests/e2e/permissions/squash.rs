@@ -2,6 +2,7 @@
 
 use super::calls::{ALICE, BOB, STAFF, alice, bob, mode_of, root};
 use super::{LIMIT, open_to_all};
+use dfs_tests::secured::administer;
 use dfs_tests::shell::Running;
 use dfs_tests::sys::{self, errno};
 use dfs_tests::test_user::TestUser;
@@ -136,5 +137,54 @@ fn permissions_of_a_new_root_directory_follow_the_flags() {
             errno(root().does(|| std::fs::create_dir(a.at("e")).unwrap_err())),
             libc::EACCES
         );
+    });
+}
+
+#[test]
+fn regression_squashed_root_recovers_a_file_as_its_writer() {
+    recovers_a_file_as_its_writer(false);
+}
+
+#[test]
+fn regression_root_of_an_invited_host_recovers_a_file_as_its_writer() {
+    recovers_a_file_as_its_writer(true);
+}
+
+fn recovers_a_file_as_its_writer(is_secured: bool) {
+    world::run(LIMIT, move |w| {
+        let flag = if is_secured { "--secure" } else { "--root-squash" };
+        let builder = w.server_builder().short_session().arg(flag);
+        let server = builder.arg(format!("--root-owner={ALICE}:{STAFF}")).start();
+        let invite = |name| administer(server.data(), &format!("invite {name}"));
+        let [mut a, b] = ["a", "b"].map(|name| {
+            let option = if is_secured { format!("invite={}", invite(name)) } else { "rw".into() };
+            w.mount_builder(&server, name).option(option).start()
+        });
+        let login = if is_secured { format!("dfs login '{}'", invite("c")) } else { ":".into() };
+        open_to_all(&[w.dir()]);
+        let mut file = alice().does(|| {
+            std::fs::create_dir(a.at("home")).unwrap();
+            std::fs::set_permissions(a.at("home"), Permissions::from_mode(0o700)).unwrap();
+            let file = File::create(a.at("home/f")).unwrap();
+            file.sync_all().unwrap();
+            file
+        });
+        server.process().stop();
+        file.write_all(b"mine\n").unwrap();
+        a.kill_and_detach();
+        drop(file);
+        server.process().resume();
+        alice().does(|| std::fs::write(b.at("home/f"), "theirs\n").unwrap());
+        a.again();
+        let recover = format!(
+            "export DFS_IDENTITIES=$PWD/login; {login}
+             eventually sh -c 'ls cache-a/recovered/*.txt'
+             entry=\"--cache cache-a $(basename cache-a/recovered/*.txt .txt)\"
+             dfs recovered diff $entry | grep -x +mine
+             dfs recovered apply $entry --to /home/g; dfs recovered apply $entry --force
+             test \"$(as {ALICE} stat -c %u b/home/g)\" = {ALICE}
+             test \"$(as {ALICE} cat b/home/f b/home/g | xargs)\" = 'mine mine'"
+        );
+        crate::history::sh(w, &server, &recover);
     });
 }

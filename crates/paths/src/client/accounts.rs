@@ -5,7 +5,7 @@
 //! acts as one user has unrelated numbers, and its names are never used.
 
 use super::Client;
-use super::connection::decode;
+use super::connection::{Connection, decode};
 use super::retries::with_read_retries;
 use crate::failure::{Context, Failure, Result};
 use crate::{local, text};
@@ -65,6 +65,27 @@ fn add_found(
 }
 
 impl Client {
+    /// For root's work on behalf of `uid`. If the server squashes root, returns a client that acts
+    /// as that user.
+    #[doc(hidden)]
+    pub async fn on_behalf_of(self, uid: u32) -> Client {
+        let Connection { channel, user, has_failover } = &*self.connection;
+        if user.uid != 0 || uid == 0 || !self.squashes_root().await {
+            return self;
+        }
+        let (user, channel) = (local::as_user(user, uid), channel.clone());
+        let connection = Connection { channel, user, has_failover: *has_failover };
+        Client::new(connection, self.transfers.direct, self.transfers.pacers)
+    }
+
+    /// Whether root becomes `nobody`, by this member's invitation or by `--root-squash`.
+    async fn squashes_root(&self) -> bool {
+        let reply = AuthClient::new(self.connection.channel.clone()).who_am_i(WhoAmIReq {}).await;
+        let member = decode(reply).ok().filter(|reply| !reply.name.is_empty());
+        member.and_then(|member| member.rights).is_some_and(|rights| !rights.root)
+            || self.admin().status().await.is_ok_and(|status| status.root_squash)
+    }
+
     async fn accounts(&self, request: AccountsReq) -> dfs_core::Result<AccountsRep> {
         let request = AccountsReq { user: self.connection.user(), ..request };
         let service = || AuthClient::new(self.connection.channel.clone());

@@ -65,13 +65,14 @@ impl RecoveredFile {
         self.area.remove(&self.entry.name).about(&self.entry.name)
     }
 
-    /// Connects to the file's server.
+    /// Connects to the file's server, as the file's writer if that server squashes root.
     pub async fn connect(&self) -> Result<Client> {
         let source = self.source.as_ref().ok_or_else(|| {
             self.failure("its cache does not record a server")
                 .hint("specify the server with --server")
         })?;
-        Client::connect(&source.server, "recovered").await
+        let client = Client::connect(&source.server, "recovered").await?;
+        Ok(client.on_behalf_of(self.entry.meta.uid).await)
     }
 
     /// Why the result of [`current`](Self::current) is doubtful, if it is. A server that has lost a
