@@ -89,6 +89,7 @@ fn regression_terminated_daemon_saves_every_write_that_it_has_acknowledged() {
                 let mut written = 1;
                 while file.write_all(b"x").is_ok() {
                     written += 1;
+                    // A pace that leaves the processors to other tests.
                     std::thread::sleep(Duration::from_micros(100));
                 }
                 written
