@@ -74,8 +74,7 @@ def test_replication_shows_its_progress(site: Site, console: Console) -> None:
     process.kill()
     console.page.goto(f"{site.link}#server")
     stores = console.card("File stores")
-    # The stores may also have received their copy of the metadata by now.
-    expect(stores).to_contain_text(re.compile(r"(1 replica|[2-9] replicas) to create"))
+    expect(stores).to_contain_text("1 replica to create")
     progress = stores.get_by_role("progressbar", name="Replication")
     expect(progress).to_have_js_property("position", 0.5)
     site.start_store()
