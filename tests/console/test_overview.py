@@ -69,12 +69,17 @@ def test_replication_shows_its_progress(site: Site, console: Console) -> None:
     site.env["DFS_TEST_TIMERS"] = "repair=1s,session=2s"
     site.start_open("--role=name", "--num-file-servers=2", "--replicas=2")
     (_, process), _ = site.start_store(), site.start_store()
-    until("both stores have registered", lambda: len(site.json("stores")["stores"]) == 2)
+
+    def replicas() -> list[int]:
+        return [store["copies"] for store in site.json("stores")["stores"]]
+
+    until("both stores have the copy of the metadata", lambda: replicas() == [1, 1])
     site.write("file", random.randbytes(256 << 10))
+    until("both stores have the file too", lambda: replicas() == [2, 2])
     process.kill()
     console.page.goto(f"{site.link}#server")
     stores = console.card("File stores")
-    expect(stores).to_contain_text("1 replica to create")
+    expect(stores).to_contain_text("2 replicas to create")
     progress = stores.get_by_role("progressbar", name="Replication")
     expect(progress).to_have_js_property("position", 0.5)
     site.start_store()
