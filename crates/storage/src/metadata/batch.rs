@@ -132,17 +132,19 @@ impl Read for Overlay<'_> {
         if first > last {
             return Ok(Vec::new());
         }
-        let over: Vec<_> = self.batch.dentries.range((dir, first)..=(dir, last)).collect();
-        // Each overlaid row hides at most one row of the store.
-        let below = self.store.dentries(dir, first, last, limit.saturating_add(over.len()))?;
-        let mut rows: BTreeMap<u64, Dentry> = below.into_iter().map(|d| (d.cookie, d)).collect();
-        for ((_, cookie), row) in over {
-            match row {
-                Some(row) => rows.insert(*cookie, row.clone()),
-                None => rows.remove(cookie),
-            };
-        }
-        Ok(rows.into_values().take(limit).collect())
+        let changed = &self.batch.dentries;
+        let read = |after: Option<&Dentry>, limit| match after {
+            None => self.store.dentries(dir, first, last, limit),
+            Some(row) if row.cookie == last => Ok(Vec::new()),
+            Some(row) => self.store.dentries(dir, row.cookie + 1, last, limit),
+        };
+        let mut rows = unchanged(limit, read, |row| changed.contains_key(&(dir, row.cookie)))?;
+        let last = rows.last().filter(|_| rows.len() == limit).map_or(last, |row| row.cookie);
+        let added = changed.range((dir, first)..=(dir, last)).filter_map(|(_, row)| row.clone());
+        rows.extend(added.take(limit));
+        rows.sort_by_key(|row| row.cookie);
+        rows.truncate(limit);
+        Ok(rows)
     }
 
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
@@ -200,15 +202,45 @@ impl Read for Overlay<'_> {
         if from >= to {
             return Ok(Vec::new());
         }
-        let range = (Bound::Included(from), Bound::Excluded(to));
-        let over = self.batch.records.range::<[u8], _>(range);
-        let deleted = over.clone().filter(|(_, value)| value.is_none()).count();
-        let mut below = self.store.records(from, to, limit.saturating_add(deleted))?;
-        below.retain(|(key, _)| !self.batch.records.contains_key(key));
-        let added = over.filter_map(|(key, value)| Some((key, value.as_ref()?))).take(limit);
-        below.extend(added.map(|(key, value)| (key.clone(), value.clone())));
-        below.sort_by(|a, b| a.0.cmp(&b.0));
-        below.truncate(limit);
-        Ok(below)
+        let changed = &self.batch.records;
+        let read = |after: Option<&Record>, limit| match after {
+            None => self.store.records(from, to, limit),
+            Some((key, _)) => self.store.records(&[key.as_slice(), &[0]].concat(), to, limit),
+        };
+        let mut rows = unchanged(limit, read, |(key, _)| changed.contains_key(key))?;
+        let to = rows.last().filter(|_| rows.len() == limit).map_or(to, |(key, _)| key);
+        let over = changed.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)));
+        let added = over.filter_map(|(key, value)| value.clone().map(|it| (key.clone(), it)));
+        let added = Vec::from_iter(added.take(limit));
+        rows.extend(added);
+        rows.sort_by(|a, b| a.0.cmp(&b.0));
+        rows.truncate(limit);
+        Ok(rows)
     }
 }
+
+/// The first `limit` rows of a range that a batch does not change. `read` returns a number of the
+/// rows that follow a row, or of the first ones. Changes behind the result cost nothing.
+fn unchanged<T>(
+    limit: usize,
+    read: impl Fn(Option<&T>, usize) -> Result<Vec<T>>,
+    is_changed: impl Fn(&T) -> bool,
+) -> Result<Vec<T>> {
+    let (mut found, mut wanted) = (Vec::new(), limit);
+    let mut page = read(None, wanted)?;
+    loop {
+        let missing = limit - found.len();
+        let is_last =
+            page.len() < wanted || page.iter().filter(|row| !is_changed(row)).count() >= missing;
+        wanted = wanted.saturating_mul(2);
+        let next = if is_last { Vec::new() } else { read(page.last(), wanted)? };
+        found.extend(page.into_iter().filter(|row| !is_changed(row)).take(missing));
+        if is_last {
+            return Ok(found);
+        }
+        page = next;
+    }
+}
+
+#[cfg(test)]
+mod tests;

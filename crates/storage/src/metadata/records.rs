@@ -15,6 +15,7 @@ use dfs_core::attr::Kind;
 use dfs_core::quota::{Account, Limits, Usage};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
+use parking_lot::Mutex;
 
 /// Records in one read of a scan.
 pub const PAGE: usize = 256;
@@ -159,6 +160,33 @@ impl Scan {
             self.page(store, PAGE)?.into_iter().try_for_each(|(key, value)| each(key, value))?;
         }
         Ok(())
+    }
+}
+
+/// Reads the first records with a prefix for a task that deletes them, page by page.
+///
+/// Deleted records stay in the database until the metadata log is applied. A scan from the start
+/// would read all of them again for each page.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Queue {
+    /// The first key of the previous page.
+    head: Mutex<Vec<u8>>,
+}
+
+impl Queue {
+    /// At most `limit` records, by key. If they are fewer, there are no others with this prefix.
+    pub fn page(&self, store: &dyn Read, prefix: Vec<u8>, limit: usize) -> Result<Vec<Record>> {
+        let mut head = self.head.lock();
+        let mut page = Vec::new();
+        if head.starts_with(&prefix) {
+            page = store.records(&head, &end_of(&prefix), limit)?;
+        }
+        if page.len() < limit {
+            page = Scan::new(prefix).page(store, limit)?;
+        }
+        *head = page.first().map(|(key, _)| key.clone()).unwrap_or_default();
+        Ok(page)
     }
 }
 

@@ -21,7 +21,7 @@ use super::coherence::Coherence;
 use super::committer::Edit;
 use super::state::{Expendable, Shortage, State};
 use crate::storage::metadata::Batch;
-use crate::storage::metadata::records::{Settings, Stored, Table, Totals};
+use crate::storage::metadata::records::{Queue, Settings, Stored, Table, Totals};
 use dfs_core::{BootTime, Code, Ino, Result};
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -55,6 +55,16 @@ pub struct Timeline {
     capacity: AtomicU64,
     /// What snapshots retained at the last count.
     count: Mutex<retained::Count>,
+    queues: Arc<Queues>,
+}
+
+/// The records that maintenance deletes in order.
+#[derive(Default)]
+struct Queues {
+    trash: Queue,
+    released: Queue,
+    /// The index of the past rows of a dropped point.
+    dropped: Queue,
 }
 
 impl Timeline {
@@ -66,6 +76,7 @@ impl Timeline {
             used: Mutex::default(),
             capacity: AtomicU64::new(0),
             count: Mutex::default(),
+            queues: Arc::default(),
         });
         state.expendable.get_or_init(|| Arc::downgrade(&timeline) as Weak<dyn Expendable>);
         timeline

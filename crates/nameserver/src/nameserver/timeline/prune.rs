@@ -1,6 +1,7 @@
 //! Plans what becomes of past rows whose point is gone: each moves to the latest earlier point that
 //! needs it, or is deleted.
 
+use super::Queues;
 use crate::nameserver::catalog::{Catalog, latest_removal};
 use crate::nameserver::old_paths::live_dir;
 use crate::nameserver::resolve::{all_entries, lineage};
@@ -148,9 +149,9 @@ impl<'a> Plan<'a> {
     }
 
     /// Plans a page of the pending work. The batch stays empty if there is none.
-    pub fn page(store: &'a dyn Read, catalog: &Catalog) -> Result<Plan<'a>> {
+    pub fn page(store: &'a dyn Read, catalog: &Catalog, queues: &Queues) -> Result<Plan<'a>> {
         // Read first, so that every point before the release of these inodes is known.
-        let released = Scan::new(Table::Released.key(&[])).page(store, PAGE / 2)?;
+        let released = queues.released.page(store, Table::Released.key(&[]), PAGE / 2)?;
         let mut plan = Plan::new(store, catalog);
         for (key, _) in released {
             plan.release(Ino(records::number_in(&key, 0)?))?;
@@ -162,7 +163,7 @@ impl<'a> Plan<'a> {
         let dropped = plan.points.iter().filter(|(_, point)| point.dropped).map(|(id, _)| *id);
         let mut room = PAGE;
         for id in dropped.collect::<Vec<_>>() {
-            let page = Scan::new(RowKey::index_prefix(id)).page(store, room)?;
+            let page = queues.dropped.page(store, RowKey::index_prefix(id), room)?;
             for (index_key, _) in &page {
                 let key = RowKey::of_index_key(index_key)?.at(id);
                 match records::get(store, &key)? {

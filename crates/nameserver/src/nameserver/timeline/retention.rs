@@ -154,8 +154,8 @@ impl Timeline {
             return Ok(false);
         }
         let _editing = self.state.catalog.editing.lock().await;
-        let page =
-            self.state.read(|state| Scan::new(Table::Removal.key(&[])).page(&*state.store, PAGE));
+        let (queues, prefix) = (self.queues.clone(), Table::Removal.key(&[]));
+        let page = self.state.read(move |state| queues.trash.page(&*state.store, prefix, PAGE));
         let (mut batch, mut totals) = Default::default();
         for (key, value) in page.await? {
             let (id, removal) = (records::number_in(&key, 0)?, Removal::from_bytes(&value)?);
@@ -219,8 +219,10 @@ impl Timeline {
         let mut is_any = false;
         loop {
             let _editing = self.state.catalog.editing.lock().await;
-            let plan = self.state.read(|state| {
-                Plan::page(&*state.store, &state.catalog).map(|plan| (plan.batch, plan.totals))
+            let queues = self.queues.clone();
+            let plan = self.state.read(move |state| {
+                let plan = Plan::page(&*state.store, &state.catalog, &queues)?;
+                Ok((plan.batch, plan.totals))
             });
             let (batch, totals) = plan.await?;
             if batch.is_empty() {
