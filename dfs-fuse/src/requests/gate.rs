@@ -41,7 +41,12 @@ impl Gate {
     pub(crate) fn close(&self) {
         self.is_closed.store(true, SeqCst);
         let began = Instant::now();
-        while self.running.load(SeqCst) > 0 && began.elapsed() < DRAIN_MAX {
+        while let requests @ 1.. = self.running.load(SeqCst) {
+            if began.elapsed() >= DRAIN_MAX {
+                tracing::warn!(requests, "the mount ends before all requests are answered");
+                return;
+            }
+            // An admitted request can begin to wait at any time, so one round would miss it.
             self.waits.interrupt_callers();
             std::thread::sleep(DRAIN_INTERVAL);
         }
