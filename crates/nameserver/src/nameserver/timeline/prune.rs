@@ -415,3 +415,50 @@ impl<'a> Plan<'a> {
         Ok(&self.lineages[&(point, dir)])
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::metadata::{Durability, MemoryStore, MetaStore};
+    use dfs_core::Seq;
+
+    /// Prunes several pages of records with these keys, beside the dropped point 1. A scan from the
+    /// start would find a late record at once, but would read every deleted one again.
+    fn prunes_a_late_record_after_the_others(key: fn(u64) -> Vec<u8>) {
+        let (store, queues, mut seqs) = (MemoryStore::new(), Queues::default(), (1..).map(Seq));
+        let mut commit = |batch: &Batch| {
+            store.commit(0, seqs.next().unwrap(), batch, Durability::Strict).unwrap();
+        };
+        let plan = || {
+            let catalog = Catalog::load(&store, Timestamp::default()).unwrap();
+            Plan::page(&store, &catalog, &queues).unwrap().batch
+        };
+        let (mut work, late, last) = (Batch::default(), key(2), key(4 * PAGE as u64));
+        let point = Point { dropped: true, ..Point::default() };
+        work.records.insert(Table::Point.key(&[1]), Some(point.to_bytes()));
+        work.records.extend((3..=4 * PAGE as u64).map(|ino| (key(ino), Some(Vec::new()))));
+        commit(&work);
+
+        let mut first = plan();
+        first.records.insert(late.clone(), Some(Vec::new()));
+        commit(&first);
+        assert!(!plan().records.contains_key(&late));
+        for _ in 0..8 {
+            commit(&plan());
+        }
+        for key in [late, last, Table::Point.key(&[1])] {
+            assert_eq!(records::get(&store, &key).unwrap(), None);
+        }
+        assert!(plan().is_empty());
+    }
+
+    #[test]
+    fn regression_released_inodes_continue_from_the_previous_page() {
+        prunes_a_late_record_after_the_others(|ino| Table::Released.key(&[ino]));
+    }
+
+    #[test]
+    fn regression_rows_of_a_dropped_point_continue_from_the_previous_page() {
+        prunes_a_late_record_after_the_others(|ino| RowKey::Inode(Ino(ino)).index_key(1));
+    }
+}
