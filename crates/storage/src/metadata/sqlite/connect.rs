@@ -7,7 +7,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use std::path::Path;
 
 /// Page cache of a reader. SQLite clears it after every commit, so a larger one does not help.
-const READER_CACHE_KIB: i64 = 16 * 1024;
+pub(super) const READER_CACHE_KIB: i64 = 16 * 1024;
 /// The single-process VFS. It locks the database once instead of around each transaction, where
 /// locking would cost more system calls than the reads.
 const VFS: &str = "unix-excl";

@@ -1,6 +1,6 @@
 //! Opening, creating and migrating the database file.
 
-use super::connect::{connect, connect_reader, foreign_database, open_failed};
+use super::connect::{READER_CACHE_KIB, connect, connect_reader, foreign_database, open_failed};
 use super::{Readers, SqliteStore, counts, failed, records, schema, tables, write::Writer};
 use crate::disk;
 use dfs_core::{Code, FsError, Result};
@@ -13,8 +13,10 @@ use std::sync::atomic::AtomicBool;
 
 /// The number of read connections. Further callers wait, typically for microseconds.
 const READERS: usize = 4;
+/// Page caches of the writer and all readers (`docs/admin/sizing.md`).
+const CACHES_KIB: i64 = 256 * 1024;
 /// Page cache of the writer. Kept across its own commits.
-const WRITER_CACHE_KIB: i64 = 256 * 1024;
+const WRITER_CACHE_KIB: i64 = CACHES_KIB - READERS as i64 * READER_CACHE_KIB;
 /// The size to which the log returns after a large transaction or a long read.
 const WAL_KEPT_BYTES: i64 = 16 << 20;
 

@@ -265,3 +265,14 @@ fn sqlite_store_on_full_disk_reports_no_space_and_stays_intact() {
     assert_eq!(store.xattrs(Ino(1)), Ok(Vec::new()));
     store.commit(epoch, Seq(ino + 2), &one_inode(ino + 1), Durability::Strict).unwrap();
 }
+
+#[test]
+fn regression_page_caches_of_all_connections_have_the_documented_size() {
+    let (store, _temp) = new_store();
+    // A negative size is in KiB.
+    let kib = |conn: &Connection| {
+        -conn.pragma_query_value(None, "cache_size", |row| row.get::<_, i64>(0)).unwrap()
+    };
+    let readers: i64 = store.readers.idle.lock().iter().map(kib).sum();
+    assert_eq!(kib(&store.writer.lock().conn) + readers, 256 * 1024);
+}
