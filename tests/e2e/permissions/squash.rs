@@ -183,7 +183,11 @@ fn recovers_a_file_as_its_writer(is_secured: bool) {
              dfs recovered diff $entry | grep -x +mine
              dfs recovered apply $entry --to /home/g; dfs recovered apply $entry --force
              test \"$(as {ALICE} stat -c %u b/home/g)\" = {ALICE}
-             test \"$(as {ALICE} cat b/home/f b/home/g | xargs)\" = 'mine mine'"
+             test \"$(as {ALICE} cat b/home/f b/home/g | xargs)\" = 'mine mine'
+             as {ALICE} mkdir -m 777 b/public; as 3000 mkdir -m 770 b/public/team
+             refused denied dfs recovered apply $entry --to /public/team/f
+             setpriv --groups 3000 dfs recovered apply $entry --to /public/team/f
+             test \"$(as 3000 stat -c %u:%s b/public/team/f)\" = {ALICE}:5"
         );
         crate::history::sh(w, &server, &recover);
     });
