@@ -4,6 +4,7 @@ use crate::budgets::draw_numbers;
 use crate::cluster;
 use crate::history::sh;
 use dfs_tests::budget::{self, Calls};
+use dfs_tests::realtime::Realtime;
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
@@ -125,6 +126,7 @@ fn strict_reader_fetches_ahead_and_sees_every_write() {
 #[test]
 fn objects_of_a_later_file_do_not_wait_for_the_name_server() {
     world::run(LIMIT, |w| {
+        realtime::keep_in_memory(w);
         administer(&w.dir().join("data"), "secure");
         let names = w.server_builder().long_session().arg("--role=name");
         let names = names.args(["--num-file-servers=1", "--replicas=1"]).start();
@@ -140,9 +142,12 @@ fn objects_of_a_later_file_do_not_wait_for_the_name_server() {
         assert!(!a.at("drawing/second").exists());
 
         let (before, path, own) = (cluster::objects(&store), a.at("drawing/second"), data.clone());
+        // A file that stays open for `DEFERRED_FOR` may need the name server for its attributes.
+        let realtime = Realtime::start(&[a.daemon()]);
         names.process().stop();
         let writing = wait::start("the second file", move || fs::write(path, own).unwrap());
         wait::until_true(LIMIT / 3, "its object", || cluster::objects(&store) > before);
+        drop(realtime);
         names.process().resume();
         writing.within(LIMIT);
 
