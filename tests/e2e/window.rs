@@ -142,7 +142,7 @@ fn objects_of_a_later_file_do_not_wait_for_the_name_server() {
         assert!(!a.at("drawing/second").exists());
 
         let (before, path, own) = (cluster::objects(&store), a.at("drawing/second"), data.clone());
-        // A file that stays open for `DEFERRED_FOR` may need the name server for its attributes.
+        // If the file stayed open for `DEFERRED_FOR`, its object would wait for the name server.
         let realtime = Realtime::start(&[a.daemon()]);
         names.process().stop();
         let writing = wait::start("the second file", move || fs::write(path, own).unwrap());
