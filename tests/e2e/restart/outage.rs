@@ -186,7 +186,10 @@ fn regression_termination_waits_for_the_write_back_of_mapped_pages() {
         keeper.kill();
         for mount in [&a, &plain] {
             let waits = || mount.log().contains("waiting for the write-back");
-            wait::until_true(STEP, "the shutdown", || waits() || !mount.daemon().is_alive());
+            // The kernel may write a page back before the server dies. It is then in the cache.
+            let report = || fs::read_to_string(mount.cache().join("dfs-fuse.lock")).unwrap();
+            let saves = || waits() || report().contains("it stays in the cache directory");
+            wait::until_true(STEP, "the shutdown", || saves() || !mount.daemon().is_alive());
         }
         server.start();
         for mount in [&a, &plain] {
