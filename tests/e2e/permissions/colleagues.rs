@@ -95,6 +95,31 @@ fn regression_restrictions_survive_moved_directories_replaced_names_and_restores
 }
 
 #[test]
+fn regression_local_change_stays_restricted_before_its_replaced_directory_is_listed() {
+    world::run(LIMIT, |w| {
+        // The server lists the ignored files first, so sync sees the local changes earlier.
+        let seed = format!(
+            "{PROJECT}; echo '/[0-9]*' >.dfsignore; seq 10000 | xargs touch; umask 007
+             for n in edited renamed deep; do
+                 mkdir -p z/$n/d z/open-$n/d; echo secret | tee z/$n/f z/$n/d/f
+                 echo x | tee z/open-$n/f z/open-$n/d/f; chown -R alice z; chgrp grants z/$n
+             done"
+        );
+        let team = Team::new(w, &seed);
+        team.on_laptop("alice", "mkdir p; dfs sync p --remote /p --once");
+        let dir = team.host.at("p/z");
+        let swap = "for n in edited renamed deep; do mv $n t; mv open-$n $n; mv t open-$n; done";
+        shell::script(LIMIT, &dir, &format!("{swap}; sync ."));
+        let edit = "cd p/z; mv renamed/f renamed/g; echo b | tee -a edited/f renamed/g deep/d/f
+                    dfs sync .. --once";
+        team.on_laptop("alice", edit);
+        let copies = "grep -l secret edited/f.conflict-* renamed/g deep/d/f.conflict-* | wc -l";
+        assert_eq!(shell::script(LIMIT, &dir, copies), "3\n");
+        assert_eq!(team.as_account("bob", dir, "grep -rls secret . || :"), "");
+    });
+}
+
+#[test]
 fn only_a_file_that_may_be_a_vanished_restricted_one_becomes_private() {
     world::run(LIMIT, |w| {
         let files = "umask 007; seq 100 | tee gone moved edited >/dev/null; echo 1 >saved";

@@ -13,7 +13,7 @@ use crate::state::log::Log;
 use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind, NewMode, S_ISGID, S_ISVTX};
 use dfs_core::new_inode::Original;
-use dfs_core::sync::{Direction, EntryContent, Inodes, RemoteState, SyncedAttrs};
+use dfs_core::sync::{Direction, EntryContent, Inodes, RemoteState, SyncedAttrs, above};
 use dfs_core::time::Timestamp;
 use dfs_paths::client::Entry;
 use dfs_paths::failure::Failure;
@@ -184,15 +184,38 @@ impl Permissions {
     /// Handles a server directory that has replaced the recorded one. If that one had other
     /// permissions, the local changes of its files must not get those of the new one.
     pub async fn note_replaced_directory(&self, path: &[u8]) -> Result<(), StepError> {
-        let Some(old) = self.journal.lock().original(path)?.filter(|old| !old.is_public()) else {
+        let Some(old) = self.replaced_restriction(path).await? else { return Ok(()) };
+        Ok(self.journal.lock().close_below(path, &old)?)
+    }
+
+    /// Does the same for a recorded entry that has changed locally, and that the server now has as
+    /// `there`. Its step can come before the server has reported a replaced directory above it.
+    pub async fn note_replaced_ancestor(
+        &self,
+        path: &[u8],
+        there: Option<&RemoteState>,
+    ) -> Result<(), StepError> {
+        let is_recorded = there.is_some_and(|it| !self.journal.lock().is_replaced_by(path, it.ino));
+        if is_recorded || !self.direction.may_change(false) {
             return Ok(());
-        };
-        match self.remote.read(path).await? {
-            Some((_, new)) if self.differs(path, &new)? => {
-                Ok(self.journal.lock().close_below(path, &old)?)
-            }
-            _ => Ok(()),
         }
+        for dir in above(path) {
+            if let Some(old) = self.replaced_restriction(dir).await? {
+                return Ok(self.journal.lock().close_entry(path, &old)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// The restricting permissions of a recorded directory, if the server has replaced it by one
+    /// with others.
+    async fn replaced_restriction(&self, dir: &[u8]) -> Result<Option<Original>, StepError> {
+        let Some(old) = self.journal.lock().original(dir)?.filter(|old| !old.is_public()) else {
+            return Ok(None);
+        };
+        let Some((there, new)) = self.remote.read(dir).await? else { return Ok(None) };
+        let is_replaced = new.is_directory && self.journal.lock().is_replaced_by(dir, there.ino);
+        Ok((is_replaced && self.differs(dir, &new)?).then_some(old))
     }
 
     /// Gives a new entry the group and the ACLs of its original, if it has one.
@@ -274,10 +297,14 @@ impl Permissions {
             return Ok(None);
         }
         let former = paths.first();
+        let observe = async |former| {
+            let there = self.read_remote(former).await?;
+            Box::pin(self.note_replaced_ancestor(former, there.as_ref())).await
+        };
         let recorded = match former {
-            Some(former) => match self.read_remote(former).await {
+            Some(former) => match observe(former).await {
                 // After a refusal, the permissions that were seen last apply.
-                Ok(_) | Err(StepError::Refused(_)) => self.journal.lock().original(former)?,
+                Ok(()) | Err(StepError::Refused(_)) => self.journal.lock().original(former)?,
                 Err(error) => return Err(error),
             },
             None => None,

@@ -94,10 +94,7 @@ async fn guard(sides: &Sides, found: &Examination, context: StepContext) -> Resu
 async fn advance(sides: &Sides, path: &[u8], context: StepContext) -> Result<Outcome, StepError> {
     let found = Box::pin(sides.examine(path, context.unsettled)).await?;
     guard(sides, &found, context).await?;
-    let local_ino = found.local.as_ref().map(|local| local.stamp.ino);
-    if let Some(record) = found.record.as_ref().filter(|it| Some(it.stamp.ino) != local_ino) {
-        sides.journal.lock().note_departure(path, record.stamp)?;
-    }
+    Box::pin(permissions::note_local_change(sides, path, &found)).await?;
     match (&found.origin, found.action) {
         (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
         (None, OneWay::Step(step)) => {

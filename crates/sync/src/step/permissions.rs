@@ -6,6 +6,23 @@ use crate::error::StepError;
 use crate::sides::Sides;
 use dfs_core::sync::{EntryContent, State};
 
+/// Settles the permissions that copies of a recorded entry will get, if it has changed locally.
+pub async fn note_local_change(
+    sides: &Sides,
+    path: &[u8],
+    found: &Examination,
+) -> Result<(), StepError> {
+    let stamp = found.local.as_ref().map(|local| local.stamp);
+    let Some(record) = found.record.as_ref().filter(|it| Some(it.stamp) != stamp) else {
+        return Ok(());
+    };
+    sides.permissions.note_replaced_ancestor(path, found.remote.as_ref()).await?;
+    if stamp.is_none_or(|stamp| stamp.ino != record.stamp.ino) {
+        sides.journal.lock().note_departure(path, record.stamp)?;
+    }
+    Ok(())
+}
+
 /// Returns an outcome if something was changed, so that the examination is outdated.
 pub async fn prepare(
     sides: &Sides,

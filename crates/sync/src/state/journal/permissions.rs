@@ -156,13 +156,17 @@ impl Journal {
     /// permissions are observed again.
     pub fn close_below(&self, dir: &[u8], like: &Original) -> Result<()> {
         self.run("BEGIN", params![])?;
-        for (path, record) in self.below(dir) {
-            let State { thing, kept } = &record.stored.state;
-            let (mode, is_directory) = (kept.mode & 0o700, *thing == EntryContent::Directory);
-            let private = Original { mode, is_directory, acl: None, default_acl: None, ..*like };
-            self.set_original(path, Some(&private))?;
-        }
+        self.below(dir).try_for_each(|(path, _)| self.close_entry(path, like))?;
         self.run("COMMIT", params![])
+    }
+
+    /// The same for one recorded entry.
+    pub fn close_entry(&self, path: &[u8], like: &Original) -> Result<()> {
+        let Some(record) = self.get(path) else { return Ok(()) };
+        let State { thing, kept } = &record.stored.state;
+        let (mode, is_directory) = (kept.mode & 0o700, *thing == EntryContent::Directory);
+        let private = Original { mode, is_directory, acl: None, default_acl: None, ..*like };
+        self.set_original(path, Some(&private))
     }
 
     /// Replaces the [`original`](Journal::original) of a path.
