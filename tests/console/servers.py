@@ -82,7 +82,8 @@ class Site:
             *(["--secure"] if secured else []),
             *flags,
         )
-        await_listener(self.http_address)
+        # This port opens after that of the console.
+        await_listener(self.address)
         if secured:
             self.link = self.new_link("console", "--admin")
             self.token = token_of(self.link)

@@ -347,9 +347,10 @@ async fn serve(
         listeners.spawn(http::serve(listener, router, None, listeners.stopped()));
     }
     if let Some(port) = ports.http {
-        let listener = port.listen()?;
-        let address = listener.local_addr()?;
+        let address = port.local_addr()?;
         let encrypted = console_tls(options, address, security.as_ref(), &acceptor)?;
+        // Only now, because a script may run `dfs-server token` as soon as it can connect.
+        let listener = port.listen()?;
         let served = http::serve(listener, http.router(address), encrypted, listeners.stopped());
         listeners.spawn(served);
     }
@@ -398,7 +399,7 @@ async fn shut_down(
     copied
 }
 
-/// Logs the address of the console, and returns the TLS settings for a non-loopback address.
+/// Records and logs the console's address, and returns the TLS settings for a non-loopback one.
 fn console_tls(
     options: &Options,
     address: SocketAddr,
@@ -426,8 +427,8 @@ fn console_tls(
         }
     };
     let place = options.http_public_url.as_ref().map_or(place, ToString::to_string);
-    tracing::info!("`dfs-server token --admin` prints a link to the console at {place}/");
     security.note_page(&place)?;
+    tracing::info!("`dfs-server token --admin` prints a link to the console at {place}/");
     Ok(encrypted)
 }
 

@@ -67,6 +67,11 @@ impl TcpPort {
         Ok(TcpPort { address, socket })
     }
 
+    /// The bound address, which has the chosen port if port 0 was requested.
+    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
     /// Another handle to the same socket, which stays open as long as either does.
     pub(super) fn try_clone(&self) -> Result<TcpPort> {
         let socket = TcpSocket::from_std_stream(self.socket.as_fd().try_clone_to_owned()?.into());

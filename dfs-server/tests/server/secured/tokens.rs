@@ -1,7 +1,10 @@
 //! HTTP tokens of users, and invitations with a questionable scope.
 
 use super::site::{self, Site};
-use crate::harness::run;
+use crate::harness::process::Process;
+use crate::harness::{WORK_LIMIT, run};
+use std::net::TcpStream;
+use std::time::Instant;
 
 /// The address and the token of a link.
 struct Bearer(String, String);
@@ -151,4 +154,20 @@ fn invitation_creates_a_home_directory_and_takes_over_none() {
         assert_eq!(user.status("PUT /v1/files/home/d/f", "text").await, 201);
         assert!(user.ask("GET /v1/stat/home/d", "").await.contains("\"mode\":\"0700\""));
     });
+}
+
+#[test]
+fn regression_link_is_available_once_the_http_port_accepts_connections() {
+    let (work_dir, http) = (tempfile::tempdir().unwrap(), dfs_fixtures::free_address());
+    let data = work_dir.path().join("data");
+    let _server = Process::start_with(&data, ["--secure".into(), format!("--http-listen={http}")]);
+    let started = Instant::now();
+    while TcpStream::connect(http).is_err() {
+        assert!(started.elapsed() < WORK_LIMIT, "the server listens");
+        // A sleep would miss the interval, which was as short as one flush.
+        std::thread::yield_now();
+    }
+    // `dfs-server token` reads this file, but takes too long to start.
+    let recorded = std::fs::read_to_string(data.join("security/page"));
+    assert_eq!(recorded.unwrap(), format!("http://{http}"));
 }
