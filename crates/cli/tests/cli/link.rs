@@ -62,7 +62,12 @@ impl Link {
                             _ => state.copy(far, near, side, carried),
                         }
                         // The other direction may have closed them.
-                        let _ = (near.shutdown(Shutdown::Both), far.shutdown(Shutdown::Both));
+                        let _ = (near.shutdown(Shutdown::Write), far.shutdown(Shutdown::Both));
+                        if side == 0 {
+                            // Unread data would reset the connection, and a slow client would lose
+                            // megabytes that have been counted. An error means that it has left.
+                            let _ = io::copy(&mut &*near, &mut io::sink());
+                        }
                         state.open.fetch_sub(1, SeqCst);
                     });
                 }
