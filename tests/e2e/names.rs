@@ -6,7 +6,7 @@ mod working_directories;
 
 use dfs_tests::budget;
 use dfs_tests::mount::Mount;
-use dfs_tests::realtime::{Realtime, keep_in_memory};
+use dfs_tests::realtime::{Realtime, keep_in_memory, prepare_early_changes};
 use dfs_tests::sizes;
 use dfs_tests::sys;
 use dfs_tests::{shell, wait, world};
@@ -122,9 +122,8 @@ fn plant(tree: &Path) {
 fn names_in_a_delegated_tree_change_without_waiting_for_the_server() {
     const CHANGED: [&str; 3] = ["x/1", "x", "y"];
     world::run(Duration::from_secs(240), |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, a, b) = w.two_mounts();
-        // A change waits for its reply unless it gets the connection within 1 ms.
         let realtime = Realtime::start(&[server.process(), a.daemon()]);
         let [first, stays, goes] = ["first", "stays", "goes"].map(|tree| a.at("own").join(tree));
         // The first asynchronous call opens the stream that later ones use.

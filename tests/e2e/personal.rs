@@ -3,7 +3,7 @@
 use crate::lost_locks::holders::Program;
 use crate::sharing::without_round_trip;
 use dfs_tests::mount::{Mount, MountBuilder};
-use dfs_tests::realtime::keep_in_memory;
+use dfs_tests::realtime::prepare_early_changes;
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
@@ -284,7 +284,7 @@ fn personal_mount_shows_no_zeros_after_a_remote_truncation() {
 #[test]
 fn personal_mount_changes_files_without_a_round_trip() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let site = Site::start(w);
         let laptop = site.laptop().start();
         let paths = ["a", "b"].map(|name| laptop.at("project").join(name));

@@ -1,7 +1,7 @@
 //! Changes in a tree that another mount has read (`docs/internals/design/delegated-directories.md`).
 
 use dfs_tests::mount::Mount;
-use dfs_tests::realtime::{Realtime, keep_in_memory};
+use dfs_tests::realtime::{Realtime, prepare_early_changes};
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
 use dfs_tests::{budget, shell, sys, wait, world};
@@ -25,7 +25,7 @@ fn files(mount: &Mount) -> Vec<PathBuf> {
 
 /// A writer and a reader, which has cached the whole tree.
 fn shared_tree(w: &World) -> (Server, Mount, Mount) {
-    keep_in_memory(w);
+    prepare_early_changes(w);
     let (server, writer, reader) = w.two_mounts();
     for file in files(&writer) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -243,7 +243,7 @@ fn sharing_saving_by_rename_and_copying_send_no_separate_attribute_changes() {
         let (server, writer, reader) = shared_tree(w);
         take_over(&server, &writer);
         let total = (DIRS * FILES) as u64;
-        // A file that stays open for 10 ms is created separately, and its mode set afterwards.
+        // A file that stays open for too long is created separately, and its mode set afterwards.
         let realtime = Realtime::start(&[server.process(), writer.daemon()]);
         let script = "sed -i s/old/new/ t/*/* && cp -a t u && sync .";
         let (_, calls) = budget::of(&server, || shell::script(LIMIT, writer.path(), script));

@@ -126,7 +126,7 @@ fn strict_reader_fetches_ahead_and_sees_every_write() {
 #[test]
 fn objects_of_a_later_file_do_not_wait_for_the_name_server() {
     world::run(LIMIT, |w| {
-        realtime::keep_in_memory(w);
+        realtime::prepare_early_changes(w);
         administer(&w.dir().join("data"), "secure");
         let names = w.server_builder().long_session().arg("--role=name");
         let names = names.args(["--num-file-servers=1", "--replicas=1"]).start();
@@ -142,7 +142,7 @@ fn objects_of_a_later_file_do_not_wait_for_the_name_server() {
         assert!(!a.at("drawing/second").exists());
 
         let (before, path, own) = (cluster::objects(&store), a.at("drawing/second"), data.clone());
-        // If the file stayed open for `DEFERRED_FOR`, its object would wait for the name server.
+        // If the file stayed open for too long, its object would wait for the name server.
         let realtime = Realtime::start(&[a.daemon()]);
         names.process().stop();
         let writing = wait::start("the second file", move || fs::write(path, own).unwrap());

@@ -3,6 +3,9 @@
 //! Prefer a test that orders events or counts requests. Some deadlines are constants, however: a
 //! change returns early only if it gets the connection within 1 ms, and a write lease is guaranteed
 //! for 5 s. Deadlines of seconds need only [`keep_in_memory`]. Shorter ones also need [`Realtime`].
+//!
+//! A hypervisor can pause even a real-time process for tens of milliseconds. A test must therefore
+//! either tolerate some missed deadlines, or lengthen them with [`prepare_early_changes`].
 
 use crate::process::Process;
 use crate::raw_calls::set_realtime;
@@ -19,6 +22,15 @@ const MEMORY_MIB: u64 = 2048;
 /// Call it before anything is created there.
 pub fn keep_in_memory(world: &World) {
     world.small_disk("", MEMORY_MIB);
+}
+
+/// Prepares a test in which a change must not wait for the server. Call it first.
+///
+/// It includes [`keep_in_memory`], and adds a second to each deadline of an early change on all of
+/// the test's mounts. The create of a file that stays open is then sent after 1 to 2 s.
+pub fn prepare_early_changes(world: &World) {
+    keep_in_memory(world);
+    world.set_mount_env("DFS_TEST_LONG_DEADLINES=1");
 }
 
 /// Runs processes with real-time priority on one processor, until it is dropped.

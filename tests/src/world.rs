@@ -26,6 +26,8 @@ pub struct World {
     started: Instant,
     left: Arc<Resources>,
     dir: TempDir,
+    /// The environment variables of all mounts, as `NAME=VALUE`.
+    mount_env: Mutex<Vec<&'static str>>,
 }
 
 /// The resources to clean up, shared with the watchdog and with servers and mounts.
@@ -119,7 +121,8 @@ impl World {
             .tempdir()
             .expect("cannot create the test directory");
         let left = Arc::new(Resources::default());
-        World { name: name.to_owned(), seed, started: Instant::now(), left, dir }
+        let mount_env = Mutex::default();
+        World { name: name.to_owned(), seed, started: Instant::now(), left, dir, mount_env }
     }
 
     /// Returns the test's directory, which is on a local disk.
@@ -171,7 +174,13 @@ impl World {
 
     /// Sets up a mount of `server` named `name`.
     pub fn mount_builder(&self, server: &Server, name: &str) -> MountBuilder<'_> {
-        MountBuilder::new(self, server, name)
+        let builder = MountBuilder::new(self, server, name);
+        self.mount_env.lock().unwrap().iter().copied().fold(builder, MountBuilder::env)
+    }
+
+    /// Sets an environment variable of all later mounts, as `NAME=VALUE`.
+    pub(crate) fn set_mount_env(&self, setting: &'static str) {
+        self.mount_env.lock().unwrap().push(setting);
     }
 
     /// A mount with defaults.

@@ -18,6 +18,7 @@ pub mod clock;
 pub mod config;
 pub mod content;
 pub mod direct_send;
+mod early_deadline;
 pub mod handover;
 pub mod interrupt;
 mod invalidate;

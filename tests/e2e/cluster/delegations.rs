@@ -5,7 +5,7 @@ use super::services::STEP;
 use super::{Engines, LIMIT, store};
 use crate::budgets::{costs, draw_numbers, one_commit_each};
 use dfs_tests::postgresql::{self, sql};
-use dfs_tests::realtime::{Realtime, keep_in_memory};
+use dfs_tests::realtime::{Realtime, keep_in_memory, prepare_early_changes};
 use dfs_tests::{budget, sys, wait, world};
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -70,7 +70,7 @@ fn prepare_changes(dir: PathBuf) -> impl FnOnce() + Send + 'static {
 #[test]
 fn new_leader_shows_changes_that_were_acknowledged_but_not_executed() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let engines = Engines::start();
         let name_server = |name| engines.name_server(w, name).arg("--num-file-servers=1");
         let (first, second) = (name_server("first").start(), name_server("second").start_standby());

@@ -2,7 +2,7 @@
 //! (`docs/internals/design/delegated-directories.md`). The server is stopped while they are made.
 
 use dfs_tests::mount::Mount;
-use dfs_tests::realtime::{Realtime, keep_in_memory};
+use dfs_tests::realtime::{Realtime, keep_in_memory, prepare_early_changes};
 use dfs_tests::server::Server;
 use dfs_tests::system_overlay::SystemOverlay;
 use dfs_tests::{programs, shell, sys, tree, wait, world};
@@ -34,14 +34,22 @@ pub(super) fn warm_up(dir: &Path) {
     assert!(fs::read_dir(dir).unwrap().all(|entry| entry.unwrap().metadata().is_ok()));
 }
 
+/// Completes `change`, and returns whether it ended within `time` while the server was stopped.
+fn returns_without(server: &Server, time: Duration, dir: PathBuf, change: Change) -> bool {
+    server.process().stop();
+    let call = wait::start("the change", move || change(&dir).unwrap());
+    let has_returned = call.ends_within(time).is_some();
+    server.process().resume();
+    if !has_returned {
+        call.within(BACK_WITHIN);
+    }
+    has_returned
+}
+
 /// Asserts that `change` does not return before the stopped server continues.
 fn assert_waits(server: &Server, dir: PathBuf, what: &str, change: Change) {
-    server.process().stop();
-    let call = wait::start(what, move || change(&dir).unwrap());
-    let returned = call.ends_within(Duration::from_millis(200));
-    server.process().resume();
-    assert!(returned.is_none(), "{what} returned without the server");
-    call.within(BACK_WITHIN);
+    let has_returned = returns_without(server, Duration::from_millis(200), dir, change);
+    assert!(!has_returned, "{what} returned without the server");
 }
 
 const EXCLUSIVE: [(&str, Change); 4] = [
@@ -121,6 +129,42 @@ fn every_kind_of_change(dir: &Path) -> std::io::Result<()> {
     std::os::unix::fs::symlink("final", dir.join("symlink"))
 }
 
+/// A pause of the machine makes a round wait for the server, so only most rounds must return.
+#[test]
+fn changes_return_early_with_the_default_deadlines() {
+    const ROUNDS: usize = 10;
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let server = w.server();
+        let mount = w.mount(&server, "a");
+        let _realtime = Realtime::start(&[server.process(), mount.daemon()]);
+        let returns_early = |round: &usize| {
+            let dir = mount.at(round.to_string());
+            warm_up(&dir);
+            returns_without(&server, Duration::from_secs(1), dir, every_kind_of_change)
+        };
+        let early = (0..ROUNDS).filter(returns_early).count();
+        assert!(early > ROUNDS / 2, "only {early} of {ROUNDS} rounds returned early");
+    });
+}
+
+#[test]
+fn regression_long_deadlines_outlast_a_pause_before_the_close() {
+    world::run(LIMIT, |w| {
+        prepare_early_changes(w);
+        let server = w.server();
+        let mount = w.mount(&server, "a");
+        let (_realtime, dir) =
+            (Realtime::start(&[server.process(), mount.daemon()]), mount.at("d"));
+        warm_up(&dir);
+        server.while_stopped("the close", move || {
+            let mut file = File::create(dir.join("new")).unwrap();
+            wait::pause(Duration::from_millis(50));
+            file.write_all(b"written").unwrap();
+        });
+    });
+}
+
 fn assert_every_change_arrives(a: &Mount, b: &Mount) {
     wait::until_true(BACK_WITHIN, "the last change", || b.at("d/symlink").exists());
     let names = ["final", "link", "old1", "old2", "old3", "sub", "symlink"];
@@ -157,7 +201,7 @@ enum Return {
 /// Loses `changes` of the first mount. Before that mount returns late, a second one makes `theirs`.
 fn lose_and_return(how: Return, changes: Change, theirs: Change, check: fn(&Mount, &Mount)) {
     world::run(LIMIT, move |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let server = w.server_builder().short_session().start();
         let mut a = w.mount(&server, "a");
         acknowledge_and_lose(&server, &a, changes);
@@ -254,7 +298,7 @@ fn regression_loser_of_an_exclusive_creation_changes_nothing() {
 #[test]
 fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_open() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         // Other tests cannot see this cache, and would remove the record that umount needs.
         let _records = SystemOverlay::over(w, "/run");
         let (server, a, b) = w.two_mounts_with_short_sessions();
@@ -297,7 +341,7 @@ fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_op
 #[test]
 fn regression_cache_with_unconfirmed_changes_refuses_another_file_system() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let server = w.server_builder().short_session().start();
         let other = w.server_builder().data(&w.subdirectory("other")).start();
         let mut a = w.mount(&server, "a");
@@ -315,7 +359,7 @@ fn regression_cache_with_unconfirmed_changes_refuses_another_file_system() {
 #[test]
 fn regression_lock_file_that_stays_open_fences_its_loser() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, a, b) = w.two_mounts_with_short_sessions();
         let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
         warm_up(&dir);
@@ -328,7 +372,7 @@ fn regression_lock_file_that_stays_open_fences_its_loser() {
         });
         drop(realtime);
         // Long enough for the timer that sends the create of an open file.
-        wait::pause(Duration::from_millis(100));
+        wait::pause(Duration::from_millis(2100));
         a.daemon().stop();
         server.kill_and_restart();
         fs::write(b.at("d/lock"), b"theirs").unwrap();
@@ -343,7 +387,7 @@ fn regression_lock_file_that_stays_open_fences_its_loser() {
 #[test]
 fn regression_unsaved_write_under_a_lost_lock_is_fenced_after_a_crash() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, mut a, b) = w.two_mounts_with_short_sessions();
         let mut counter = File::create(a.at("counter")).unwrap();
         counter.sync_all().unwrap();

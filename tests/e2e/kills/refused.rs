@@ -4,7 +4,7 @@
 use super::early::{BACK_WITHIN, Change, LIMIT, assert_is_recovered, recovered, warm_up};
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
-use dfs_tests::realtime::{Realtime, keep_in_memory};
+use dfs_tests::realtime::{Realtime, prepare_early_changes};
 use dfs_tests::server::Server;
 use dfs_tests::{shell, sys, wait, world};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
@@ -50,7 +50,7 @@ fn regression_call_that_waits_in_path_resolution_is_cancelled_by_a_refusal() {
     ];
     for (refused, calls) in [(LOCK, &CALLS[..]), (OUTPUT, &CALLS[..2])] {
         world::run(LIMIT, move |w| {
-            keep_in_memory(w);
+            prepare_early_changes(w);
             let (server, a, b) = w.two_mounts_with_short_sessions();
             // The first mount has not looked these up. The kernel would serialize lookups of one name.
             for (name, _) in calls {
@@ -86,7 +86,7 @@ fn regression_call_that_waits_in_path_resolution_is_cancelled_by_a_refusal() {
 #[test]
 fn regression_stores_through_a_mapping_under_a_lost_lock_are_fenced_and_kept() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, a, b) = w.two_mounts_with_short_sessions();
         fs::write(a.at("mapped"), [b'.'; 19]).unwrap();
         let file = File::options().read(true).write(true).open(a.at("mapped")).unwrap();
@@ -109,7 +109,7 @@ fn regression_open_files_of_a_lock_loser_are_not_created_after_a_crash() {
         [|dir| LOCK(dir).map(|()| None), |dir| File::create_new(dir.join("lock")).map(Some)];
     for lock in locks {
         world::run(LIMIT, move |w| {
-            keep_in_memory(w);
+            prepare_early_changes(w);
             let (server, mut a, b) = w.two_mounts_with_short_sessions();
             let daemon = a.daemon();
             let files = acknowledge(&server, &a, move |dir| {
@@ -132,7 +132,7 @@ fn regression_open_files_of_a_lock_loser_are_not_created_after_a_crash() {
 #[test]
 fn regression_commit_that_a_killed_daemon_did_not_see_is_no_conflict() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, mut a, b) = w.two_mounts_with_short_sessions();
         let mut large = vec![b'.'; 1 << 20];
         fs::write(a.at("large"), &large).unwrap();
@@ -162,7 +162,7 @@ fn regression_commit_that_a_killed_daemon_did_not_see_is_no_conflict() {
 #[test]
 fn regression_open_new_file_survives_a_crash_of_both_and_a_missed_grace_period() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, mut a, b) = w.two_mounts_with_short_sessions();
         let daemon = a.daemon();
         let file = acknowledge(&server, &a, move |dir| {
@@ -184,7 +184,7 @@ fn regression_open_new_file_survives_a_crash_of_both_and_a_missed_grace_period()
 #[test]
 fn regression_delivered_file_is_not_recovered_after_another_client_has_removed_it() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, mut a, b) = w.two_mounts_with_short_sessions();
         acknowledge(&server, &a, |dir| fs::write(dir.join("job"), b"delivered"));
         a.daemon().stop();
@@ -201,7 +201,7 @@ fn regression_delivered_file_is_not_recovered_after_another_client_has_removed_i
 #[test]
 fn regression_loser_of_an_exclusive_creation_does_not_clean_up_the_file_of_the_winner() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, a, b) = w.two_mounts_with_short_sessions();
         let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
         warm_up(&dir);
@@ -226,7 +226,7 @@ fn regression_loser_of_an_exclusive_creation_does_not_clean_up_the_file_of_the_w
 #[test]
 fn regression_loser_of_a_mkdir_removes_nothing_in_the_directory_of_the_winner() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, a, b) = w.two_mounts_with_short_sessions();
         // In a thread that ends.
         acknowledge(&server, &a, LOCK);
@@ -250,7 +250,7 @@ fn regression_loser_of_a_mkdir_removes_nothing_in_the_directory_of_the_winner() 
 #[test]
 fn regression_loser_of_a_rename_without_replacement_does_not_remove_the_winner() {
     world::run(LIMIT, |w| {
-        keep_in_memory(w);
+        prepare_early_changes(w);
         let (server, a, b) = w.two_mounts_with_short_sessions();
         acknowledge(&server, &a, |dir| {
             let (from, to) = (dir.join("old0"), dir.join("lock"));

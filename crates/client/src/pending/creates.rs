@@ -12,6 +12,7 @@ mod tests;
 use super::journal::{Record, Slot};
 use super::queue::fences::{Origin, current_request, current_stamp};
 use super::queue::{Place, Queue, SendOptions};
+use crate::early_deadline::early_deadline;
 use crate::handover::Outcome;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{NewMode, SetAttr, SetTime};
@@ -257,7 +258,8 @@ impl Creates {
 
     /// Records the free space report from the reply to a create.
     pub(crate) fn record_free_space(&self, roomy: bool, now: BootTime) {
-        self.pool.lock().has_space_until = if roomy { now + FREE_SPACE_TTL } else { now };
+        let until = if roomy { now + early_deadline(FREE_SPACE_TTL) } else { now };
+        self.pool.lock().has_space_until = until;
     }
 
     /// Whether a commit can be assumed not to fail for lack of space.

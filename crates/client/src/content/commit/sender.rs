@@ -13,6 +13,7 @@ use crate::content::lock_holders::commit_guard;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::direct_send;
+use crate::early_deadline::early_deadline;
 use crate::metadata::{Key, LocalChange};
 use crate::pending::compat::read_deferred;
 use crate::pending::creates::{CreateSendGuard, DEFER_MAX, PendingCreate, ReservedInode, is_final};
@@ -213,15 +214,16 @@ impl CommitSender {
         let sender = self.services.dispatcher.retain(self);
         dfs_threads::spawn_on(&self.services.client.runtime, async move {
             let creates = &sender.services.client.pending.creates;
+            let deferral = early_deadline(DEFER_MAX);
             loop {
                 let pause = if creates.is_paused(sender.services.client.clock.now()) {
                     RETRY
                 } else {
-                    DEFER_MAX
+                    deferral
                 };
                 tokio::time::sleep(pause).await;
                 let now = sender.services.client.clock.now();
-                let due = creates.all().into_iter().filter(|f| now.since(f.created) >= DEFER_MAX);
+                let due = creates.all().into_iter().filter(|f| now.since(f.created) >= deferral);
                 sender.services.client.send_creates(due.collect()).await;
                 if creates.is_empty() {
                     creates.watched.store(false, Ordering::Release);

@@ -8,6 +8,7 @@
 
 use super::timeout_error;
 use crate::config::Address;
+use crate::early_deadline::early_deadline;
 use crate::transport::channel::{call_stream, connect_direct};
 use crate::transport::stream::{CallPosition, CallStream, PendingReply};
 use crate::transport::written::WriteCounter;
@@ -113,7 +114,7 @@ impl Connection {
             if let Some(state) = shared.state.try_lock() {
                 return Some(ConnectionGuard { shared, state });
             }
-            if begun.elapsed() > ENTER {
+            if begun.elapsed() > early_deadline(ENTER) {
                 return None;
             }
             shared.wanted.notify_one();
@@ -153,7 +154,7 @@ impl ConnectionGuard<'_> {
                 tokio::task::yield_now().await;
             }
             let Some(answering) = calls.begin(request, after)? else { return Ok(None) };
-            let reached = timeout(WRITE, written.reaches(due)).await;
+            let reached = timeout(early_deadline(WRITE), written.reaches(due)).await;
             Ok(Some((answering, reached.is_ok())))
         });
         self.shared.was_sent();
