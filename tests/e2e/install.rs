@@ -11,6 +11,8 @@ use dfs_tests::{fusectl, programs, shell, sys, wait, world};
 use nix::libc;
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -332,6 +334,45 @@ fn install_unprivileged_users_can_mount_where_permitted() {
         succeed(w, &exceed, &p);
         fail(w, &format!("{user} umount {path}"), &p, 32, "not everything is saved: /q/f");
         w.say("a user mounts and unmounts; three refusals say what is needed");
+    });
+}
+
+/// umount(8) removes `HOME`, and may run in another login than the mount.
+#[test]
+fn regression_umount_by_a_user_reports_the_unsaved_files_of_a_dead_daemon() {
+    const SESSION: &str = "XDG_RUNTIME_DIR=/run/user/42001";
+    const SETUP: &str = "echo person:x:42001:42001::/mnt/home:/bin/sh >>/etc/passwd
+        echo user_allow_other >/etc/fuse.conf
+        mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse
+        install -d -o 42001 home home/0 home/1 home/2 /run/user/42001";
+    world::run(LIMIT, |w| {
+        let system = System::installed(w);
+        let server = w.server();
+        shell::script(STEP, &system.open, SETUP);
+        let user = "setpriv --reuid=42001 --regid=42001 --clear-groups \
+            env -u XDG_RUNTIME_DIR -u XDG_CACHE_HOME HOME=/mnt/home";
+        for (n, (at_mount, at_umount)) in
+            [("", ""), (SESSION, ""), ("", SESSION)].iter().enumerate()
+        {
+            let path = system.open.join(format!("home/{n}"));
+            w.left().mount(&path);
+            let p = Point { path, options: "allow_other,cache_size=1g".to_owned() };
+            let (source, path, options) = (server.source(), p.path.display(), &p.options);
+            let mount = format!("{user} {at_mount} dfs-fuse {source} {path} -o {options}");
+            let umount = format!("{user} {at_umount} umount {path}");
+            succeed(w, &mount, &p);
+            let mut file = File::create(p.path.join("f")).unwrap();
+            file.sync_all().unwrap();
+            server.process().stop();
+            file.write_all(b"unsaved").unwrap();
+            Process::find("dfs-fuse", &p.path).unwrap().kill();
+            drop(file);
+            server.process().resume();
+            fail(w, &umount, &p, 32, "its daemon has ended unexpectedly");
+            succeed(w, &mount, &p);
+            assert_eq!(std::fs::read(p.path.join("f")).unwrap(), b"unsaved");
+            succeed(w, &umount, &p);
+        }
     });
 }
 

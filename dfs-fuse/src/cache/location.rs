@@ -5,6 +5,7 @@ use crate::exit::{Failure, Result};
 use crate::options::CACHE_MIN;
 use dfs_client::cache::home::{absolute_env, caches};
 use nix::sys::statvfs::statvfs;
+use nix::unistd::{User, geteuid};
 use siphasher::sip::SipHasher13;
 use std::fs::DirBuilder;
 use std::hash::Hasher;
@@ -68,6 +69,19 @@ pub fn record(mountpoint: &Path) -> PathBuf {
     runtime_directory().join(hash(&[path_bytes(mountpoint)]))
 }
 
+/// The paths of a user's [`record`] in the usual environments: with and without a login session.
+/// A helper's own environment can differ from the daemon's, and umount(8) removes `HOME`.
+pub(super) fn usual_records(mountpoint: &Path) -> Vec<PathBuf> {
+    let uid = geteuid();
+    if uid.is_root() {
+        return Vec::new();
+    }
+    let in_session = PathBuf::from(format!("/run/user/{uid}/dfs"));
+    let in_home = User::from_uid(uid).ok().flatten().map(|user| user.dir.join(".cache/dfs/run"));
+    let name = hash(&[path_bytes(mountpoint)]);
+    [in_session].into_iter().chain(in_home).map(|dir| dir.join(&name)).collect()
+}
+
 /// Creates the directory in which mounts record their locks.
 pub(crate) fn lock_records() -> std::io::Result<PathBuf> {
     let dir = runtime_directory().join("locks");
@@ -75,7 +89,7 @@ pub(crate) fn lock_records() -> std::io::Result<PathBuf> {
 }
 
 fn runtime_directory() -> PathBuf {
-    if nix::unistd::geteuid().is_root() {
+    if geteuid().is_root() {
         return PathBuf::from("/run/dfs");
     }
     absolute_env("XDG_RUNTIME_DIR").map_or_else(|| caches().join("run"), |dir| dir.join("dfs"))

@@ -168,12 +168,16 @@ pub struct Found {
 /// Finds the daemon of a mount point, which must be canonical. `None` if its daemon is gone.
 pub fn find(mountpoint: &Path) -> Option<Found> {
     // The path of a user's record depends on the environment, and umount(8) removes `HOME`.
-    follow(&location::record(mountpoint)).or_else(|| holder_of(&query::cache_of_mount(mountpoint)?))
+    follow(&location::record(mountpoint))
+        .or_else(|| holder_of(&query::cache_of_mount(mountpoint)?))
+        .or_else(|| location::usual_records(mountpoint).iter().find_map(|record| follow(record)))
 }
 
 /// What the dead daemon of a mount point has left unsaved, if anything.
 pub(crate) fn abandoned(mountpoint: &Path) -> Option<&'static str> {
-    has_unsaved_files(&location::record(mountpoint)).then_some(DIED)
+    let mut records = location::usual_records(mountpoint);
+    records.push(location::record(mountpoint));
+    records.iter().any(|record| has_unsaved_files(record)).then_some(DIED)
 }
 
 fn has_unsaved_files(record: &Path) -> bool {
