@@ -341,19 +341,20 @@ fn install_unprivileged_users_can_mount_where_permitted() {
 #[test]
 fn regression_umount_by_a_user_reports_the_unsaved_files_of_a_dead_daemon() {
     const SESSION: &str = "XDG_RUNTIME_DIR=/run/user/42001";
+    const UNUSUAL: &str = "XDG_RUNTIME_DIR=/mnt/home/runtime";
+    const ENVIRONMENTS: [(&str, &str); 4] =
+        [("", ""), (SESSION, ""), ("", SESSION), (UNUSUAL, UNUSUAL)];
     const SETUP: &str = "echo person:x:42001:42001::/mnt/home:/bin/sh >>/etc/passwd
         echo user_allow_other >/etc/fuse.conf
         mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse
-        install -d -o 42001 home home/0 home/1 home/2 /run/user/42001";
+        install -d -o 42001 home home/0 home/1 home/2 home/3 /run/user/42001";
     world::run(LIMIT, |w| {
         let system = System::installed(w);
         let server = w.server();
         shell::script(STEP, &system.open, SETUP);
         let user = "setpriv --reuid=42001 --regid=42001 --clear-groups \
             env -u XDG_RUNTIME_DIR -u XDG_CACHE_HOME HOME=/mnt/home";
-        for (n, (at_mount, at_umount)) in
-            [("", ""), (SESSION, ""), ("", SESSION)].iter().enumerate()
-        {
+        for (n, (at_mount, at_umount)) in ENVIRONMENTS.iter().enumerate() {
             let path = system.open.join(format!("home/{n}"));
             w.left().mount(&path);
             let p = Point { path, options: "allow_other,cache_size=1g".to_owned() };

@@ -1,7 +1,7 @@
 //! Changes in a tree that another mount has read (`docs/internals/design/delegated-directories.md`).
 
 use dfs_tests::mount::Mount;
-use dfs_tests::realtime::{Realtime, prepare_early_changes};
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
 use dfs_tests::{budget, shell, sys, wait, world};
@@ -23,9 +23,15 @@ fn files(mount: &Mount) -> Vec<PathBuf> {
     (0..DIRS * FILES).map(|n| mount.at(format!("t/d{}/f{n}", n % DIRS))).collect()
 }
 
-/// A writer and a reader, which has cached the whole tree.
+/// Like [`default_shared_tree`], with long deadlines.
 fn shared_tree(w: &World) -> (Server, Mount, Mount) {
-    prepare_early_changes(w);
+    w.lengthen_deadlines();
+    default_shared_tree(w)
+}
+
+/// A writer and a reader, which has cached the whole tree.
+fn default_shared_tree(w: &World) -> (Server, Mount, Mount) {
+    keep_in_memory(w);
     let (server, writer, reader) = w.two_mounts();
     for file in files(&writer) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -240,10 +246,10 @@ fn sharing_write_after_an_early_change_of_times_is_newer() {
 #[test]
 fn sharing_saving_by_rename_and_copying_send_no_separate_attribute_changes() {
     world::run(LIMIT, |w| {
-        let (server, writer, reader) = shared_tree(w);
+        let (server, writer, reader) = default_shared_tree(w);
         take_over(&server, &writer);
         let total = (DIRS * FILES) as u64;
-        // A file that stays open for too long is created separately, and its mode set afterwards.
+        // A file that stays open for 10 ms is created separately, and its mode set afterwards.
         let realtime = Realtime::start(&[server.process(), writer.daemon()]);
         let script = "sed -i s/old/new/ t/*/* && cp -a t u && sync .";
         let (_, calls) = budget::of(&server, || shell::script(LIMIT, writer.path(), script));

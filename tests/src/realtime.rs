@@ -26,11 +26,10 @@ pub fn keep_in_memory(world: &World) {
 
 /// Prepares a test in which a change must not wait for the server. Call it first.
 ///
-/// It includes [`keep_in_memory`], and adds a second to each deadline of an early change on all of
-/// the test's mounts. The create of a file that stays open is then sent after 1 to 2 s.
+/// It combines [`keep_in_memory`] and [`World::lengthen_deadlines`].
 pub fn prepare_early_changes(world: &World) {
     keep_in_memory(world);
-    world.set_mount_env("DFS_TEST_LONG_DEADLINES=1");
+    world.lengthen_deadlines();
 }
 
 /// Runs processes with real-time priority on one processor, until it is dropped.

@@ -11,6 +11,7 @@ use nix::sys::signal::Signal;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -26,8 +27,7 @@ pub struct World {
     started: Instant,
     left: Arc<Resources>,
     dir: TempDir,
-    /// The environment variables of all mounts, as `NAME=VALUE`.
-    mount_env: Mutex<Vec<&'static str>>,
+    has_long_deadlines: AtomicBool,
 }
 
 /// The resources to clean up, shared with the watchdog and with servers and mounts.
@@ -121,8 +121,15 @@ impl World {
             .tempdir()
             .expect("cannot create the test directory");
         let left = Arc::new(Resources::default());
-        let mount_env = Mutex::default();
-        World { name: name.to_owned(), seed, started: Instant::now(), left, dir, mount_env }
+        let has_long_deadlines = AtomicBool::new(false);
+        World {
+            name: name.to_owned(),
+            seed,
+            started: Instant::now(),
+            left,
+            dir,
+            has_long_deadlines,
+        }
     }
 
     /// Returns the test's directory, which is on a local disk.
@@ -175,12 +182,16 @@ impl World {
     /// Sets up a mount of `server` named `name`.
     pub fn mount_builder(&self, server: &Server, name: &str) -> MountBuilder<'_> {
         let builder = MountBuilder::new(self, server, name);
-        self.mount_env.lock().unwrap().iter().copied().fold(builder, MountBuilder::env)
+        match self.has_long_deadlines.load(Ordering::Relaxed) {
+            true => builder.env("DFS_TEST_LONG_DEADLINES=1"),
+            false => builder,
+        }
     }
 
-    /// Sets an environment variable of all later mounts, as `NAME=VALUE`.
-    pub(crate) fn set_mount_env(&self, setting: &'static str) {
-        self.mount_env.lock().unwrap().push(setting);
+    /// Adds a second to each deadline of an early change on all later mounts. The create of a file
+    /// that stays open is then sent after 1 to 2 s. A test that counts calls keeps the defaults.
+    pub fn lengthen_deadlines(&self) {
+        self.has_long_deadlines.store(true, Ordering::Relaxed);
     }
 
     /// A mount with defaults.

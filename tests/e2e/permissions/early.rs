@@ -5,7 +5,7 @@ use super::calls::{ALICE, BOB, STAFF, alice, bob, mode_of, root};
 use super::open_to_all;
 use dfs_core::access::{Acl, Entry, Tag};
 use dfs_tests::mount::Mount;
-use dfs_tests::realtime::{Realtime, prepare_early_changes};
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::sys::{self, errno};
@@ -28,7 +28,7 @@ const PROJECT: u32 = 5003;
 
 /// A server with authentication enabled, and two hosts with the default invitation.
 fn invited(w: &World) -> (Server, Mount, Mount) {
-    prepare_early_changes(w);
+    keep_in_memory(w);
     open_to_all(&[w.dir()]);
     administer(&w.dir().join("data"), "secure");
     let server = w.server_builder().arg("--root-mode=777").start();
@@ -40,7 +40,7 @@ fn invited(w: &World) -> (Server, Mount, Mount) {
 }
 
 fn squashed(w: &World) -> (Server, Mount, Mount) {
-    prepare_early_changes(w);
+    keep_in_memory(w);
     open_to_all(&[w.dir()]);
     let server = w.server_builder().args(["--root-squash", "--root-mode=777"]).start();
     let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
@@ -178,12 +178,18 @@ fn early_changes_equal_those_of_the_server(site: &(Server, Mount, Mount)) {
 
 #[test]
 fn early_changes_of_an_invited_host_equal_those_of_the_server() {
-    world::run(LIMIT, |w| early_changes_equal_those_of_the_server(&invited(w)));
+    world::run(LIMIT, |w| {
+        w.lengthen_deadlines();
+        early_changes_equal_those_of_the_server(&invited(w));
+    });
 }
 
 #[test]
 fn early_changes_with_root_squash_equal_those_of_the_server() {
-    world::run(LIMIT, |w| early_changes_equal_those_of_the_server(&squashed(w)));
+    world::run(LIMIT, |w| {
+        w.lengthen_deadlines();
+        early_changes_equal_those_of_the_server(&squashed(w));
+    });
 }
 
 #[test]
@@ -202,7 +208,7 @@ fn budget_creates_of_an_invited_host_are_deferred_also_under_a_default_acl() {
                     sync(&dir);
                 });
             });
-            // A file that stays open for too long has two commits, and is read again in between.
+            // A file that stays open for 10 ms has two commits, and is read again in between.
             let count = |op: &str| calls.get(op).copied().unwrap_or(0);
             assert!((FILES..=2 * FILES).contains(&count("commit")), "{calls:?}");
             assert!(count("create") == 0 && count("getxattrs") < FILES / 2, "{calls:?}");
