@@ -15,4 +15,4 @@ EXPOSE 7440
 
 # The server's user needs no login.
 HEALTHCHECK --start-period=60s CMD ["dfs", "health"]
-ENTRYPOINT ["dfs-server", "--secure", "--data", "/var/lib/dfs", "--listen", "0.0.0.0:7440"]
+ENTRYPOINT ["dfs-server", "--data", "/var/lib/dfs", "--listen", "0.0.0.0:7440"]

@@ -23,7 +23,10 @@ HEADINGS = {
     Tier.LONG: "--long adds the most expensive tests, and these, which run one at a time:",
 }
 # Prefixes of the variables that configure dfs and the database client.
-USER_SETTINGS = ("DFS_CACHE", "DFS_IDENTITIES", "DFS_SERVER", "DFS_ZOOKEEPER", "KRB5", "PG", "XDG_")
+USER_SETTINGS = (
+    *("DFS_CACHE", "DFS_IDENTITIES", "DFS_NO_AUTHENTICATION", "DFS_SERVER", "DFS_ZOOKEEPER"),
+    *("KRB5", "PG", "XDG_"),
+)
 
 
 def parse_arguments() -> argparse.Namespace:

@@ -174,7 +174,7 @@ SUITES = [
     ),
     Suite("seeds", LONG, "simulations with new seeds"),
     Suite("minimal", LONG, "the build without S3 support", needs_programs=False),
-    Suite("secured", LONG, "real mounts with authentication enabled"),
+    Suite("secured", LONG, "real mounts with a login and TLS"),
     Suite("churn", LONG, "50 times the size of a small disk is written and removed"),
     Suite("mistakes", LONG, "all cells of the matrices of mistakes, outages and partial failures"),
     Suite("upgrade", LONG, "upgrades from the earlier releases"),

@@ -79,7 +79,7 @@ class Site:
             f"--listen={self.address}",
             f"--http-listen={self.http_address}",
             "--durability=relaxed",
-            *(["--secure"] if secured else []),
+            *([] if secured else ["--no-authentication"]),
             *flags,
         )
         # This port opens after that of the console.
@@ -102,6 +102,7 @@ class Site:
         """Start a file store, and return its address and process."""
         address = free_address()
         flags = ["--role=store", f"--listen={address}", f"--name-server={self.address}"]
+        flags.append("--no-authentication")
         return address, self.spawn(PROGRAMS / "dfs-server", f"--data={self.data}-{address}", *flags)
 
     def mount(self) -> Path:

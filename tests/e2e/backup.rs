@@ -29,6 +29,7 @@ fn dfs(server: &Server, verb: &str, paths: &[&Path]) {
 #[test]
 fn backup_includes_closed_files_and_mounts_see_the_restore() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let (server, a, b) = w.two_mounts();
         let make = |text: &str| {
             let script = format!(
@@ -85,6 +86,7 @@ const ROLL_BACK: &str = "find data -type f ! -name meta.db -delete; cp -r copy/.
 /// A mount has a file open that `go_back` loses. Another client then creates files, before the
 /// mount reconnects if that `is_late`. Returns the error of a write to the open file.
 fn write_to_lost_file(w: &world::World, go_back: &str, is_late: bool) -> Option<i32> {
+    w.disable_authentication();
     let server = w.server_builder().short_session().start();
     sh(w, &server, "echo private > new; dfs put new /seed");
     server.stop();
@@ -216,6 +218,7 @@ fn regression_recovered_data_is_not_applied_to_another_file_with_its_number() {
 #[test]
 fn regression_two_restores_of_one_backup_number_their_snapshots_differently() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server();
         sh(
             w,

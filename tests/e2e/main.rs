@@ -21,6 +21,7 @@ mod kills;
 mod large;
 mod leases;
 mod libraries;
+mod local_users;
 mod locks;
 mod lost_locks;
 mod mistakes;

@@ -105,7 +105,7 @@ def add_pod(name: str, user: int) -> None:
 def host_mounts_with_an_invitation() -> None:
     """Follow the first two sections."""
     run(NETWORK)
-    server = "dfs-server --secure --data /srv/dfs --listen 0.0.0.0:7440"
+    server = "dfs-server --data /srv/dfs --listen 0.0.0.0:7440"
     start("server", f"-p Type=notify {ON_SERVER} {server}")
     [prepare], [mount] = PAGE.section("Prepare the server"), PAGE.section("Mount on each host")
     output = on_server("; ".join(prepare.commands()))

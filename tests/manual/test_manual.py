@@ -25,6 +25,54 @@ def serve_other_machines(guide: Page, server: Machine, client: Machine) -> None:
     client.run(on_client, {"dfs-invite:…": invitation[0]})
 
 
+def users_are_kept_apart(server: Machine) -> None:
+    """Check that two users of the server's machine work without a login, each as that user."""
+    alice, bob = server.user("alice", 2001), server.user("bob", 2002)
+    server.type("mount -t dfs localhost:/ /mnt/dfs")
+    for name in "alice", "bob":
+        server.type(f"install -d -o {name} -g {name} /mnt/dfs/{name}")
+    for user, name in (alice, "alice"), (bob, "bob"):
+        user.type(f"(umask 077; echo secret-$UID >diary) && dfs put diary /{name}/diary")
+        user.type(f"dfs cat /{name}/diary | cmp - diary && cmp /mnt/dfs/{name}/diary diary")
+        user.type(f"dfs put diary /{name}/old && dfs rm /{name}/old && dfs health")
+        user.type(f"dfs snapshot create /{name} monday")
+    for user, other in (alice, "bob"), (bob, "alice"):
+        diary = f"/{other}/diary"
+        attempts = [
+            f"cat /mnt/dfs{diary}",
+            f"cat /mnt/dfs/{other}/.snapshots/monday/diary",
+            f"dfs cat {diary}",
+            f"dfs cat --at $(date +%s) {diary}",
+            f"dfs get {diary} copy",
+            f"dfs get /{other} tree",
+            f"dfs cp {diary} /$(id -nu)/copy",
+            f"dfs sync synced --remote /{other} --once",
+            f"dfs trash restore /{other}/old",
+            f"dfs chmod 644 {diary}",
+            f"dfs chown $UID {diary}",
+            f"dfs mv {diary} /$(id -nu)/moved",
+            f"dfs rm {diary}",
+            "dfs backup backup",
+            "dfs-server invite me --root --data /srv/dfs",
+            "dfs-server token --admin --data /srv/dfs",
+            f"unshare --map-root-user dfs cat {diary}",
+            f"DFS_IDENTITIES=/tmp/none dfs cat {diary}",
+        ]
+        for command in attempts:
+            status, output = user.attempt(command)
+            assert status != 0, command
+            assert "secret" not in output, command
+            assert "Usage:" not in output, command
+        user.type("test $(grep -rahos 'secret-[0-9]*' ~ /srv/dfs /var/cache/dfs | sort -u) = secret-$UID")
+    server.type("umount /mnt/dfs")
+
+
+def log_in(server: Machine, client: Machine) -> None:
+    """Invite the client with all permissions, and log its root in."""
+    invitation = server.type(f"dfs-server invite {client.name} --root --admin --data /srv/dfs")
+    client.type(f"{SHARED}/artifacts/dfs login {invitation.strip()}")
+
+
 def test_readme(network: Network) -> None:
     page = Page("README.md")
     first_shell, second_shell, fstab = page.section("Install")
@@ -32,6 +80,7 @@ def test_readme(network: Network) -> None:
     assert "127.0.0.1:7440" in server.run(first_shell)[-1]
     assert "hello\n" in server.run(second_shell)
     server.type("! findmnt /mnt/dfs")
+    users_are_kept_apart(server)
     server.stop_servers()
 
     laptop = network.installed("laptop")
@@ -72,8 +121,9 @@ def compile_rust(block: Block, program: Path) -> None:
 
 def test_library_guide(network: Network) -> None:
     page = Page("docs/guide/libraries.md")
-    network.installed("server").type("dfs-server --data /srv/dfs --listen 0.0.0.0:7440")
-    laptop = network.boot("laptop")
+    server, laptop = network.installed("server"), network.boot("laptop")
+    server.type("dfs-server --data /srv/dfs --listen 0.0.0.0:7440")
+    log_in(server, laptop)
 
     [rust] = page.section("Rust")
     compile_rust(rust, network.shared / "rust-example")
@@ -128,7 +178,7 @@ def restore_with_authentication(page: Page, network: Network) -> None:
     laptop.type("umount /mnt/dfs")
     back_up_new_files(page, server, "secured-backup")
     server.type("mkdir -p /safe/place && cp -a /srv/dfs/security /safe/place")
-    restore_command, start = restore.commands()
+    restore_command, _, start = restore.commands()
     for choice, keeps_clients in zip(choices.commands(), [True, False], strict=True):
         server.stop_servers()
         server.type("rm -rf /srv/restored")
@@ -148,13 +198,16 @@ def restore_with_authentication(page: Page, network: Network) -> None:
 def restore_into_a_cluster(page: Page, network: Network, client: Machine) -> None:
     """Restore the first backup to a new server with two more file stores."""
     [cluster] = page.section("Into a cluster")
-    *on_server, on_store = cluster.commands()
+    *on_server, invite, on_store = cluster.commands()
     server = network.installed("server")
     attach_backup_disk(server, "backup")
     for command in on_server:
         server.type(command)
     for name in "store1", "store2":
-        network.installed(name).type(on_store.replace("store1", name))
+        invitation = server.type(invite.replace("store1", name)).strip()
+        start = on_store.replace("store1", name).replace("dfs-invite:…", invitation)
+        network.installed(name).type(start)
+    log_in(server, client)
     client.eventually("dfs health --server server")
     assert_restored(client, "server")
     cluster.passed()

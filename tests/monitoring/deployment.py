@@ -28,6 +28,8 @@ class Deployment:
         self.directory, self.cleanup = directory, cleanup
         identities = str(directory / "identities")
         self.env = {**os.environ, "DFS_IDENTITIES": identities, "DFS_TEST_TIMERS": SHORT_TIMERS}
+        # File stores join uninvited. A server that is started with `--secure` ignores this.
+        self.env["DFS_NO_AUTHENTICATION"] = "1"
         self.commands: dict[str, list[str | Path]] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.addresses = {"names": free_address()}

@@ -32,6 +32,7 @@ def start_cluster(stack: contextlib.ExitStack, work: Path, args: argparse.Namesp
 
     def serve(host: int, name: str, *flags: str) -> None:
         server = (str(args.programs / "dfs-server"), "--data", str(work / name), *flags)
+        server += ("--no-authentication",)
         stack.enter_context(running("nsenter", f"--net=/proc/{host}/ns/net", *server))
 
     serve(

@@ -36,6 +36,8 @@ class Site:
     def __init__(self, directory: Path) -> None:
         self.directory, self.cleanup = directory, contextlib.ExitStack()
         self.env = {**os.environ, "DFS_IDENTITIES": str(directory / "identities")}
+        # The independent client has no TLS by default. A secured directory ignores this.
+        self.env["DFS_NO_AUTHENTICATION"] = "1"
         self.commands: dict[str, list[Any]] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.basic_stores: list[BasicStore] = []

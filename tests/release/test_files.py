@@ -118,7 +118,8 @@ def test_installation(network: Network, section: str, prefix: str, removal: str)
 
 def test_wheel(network: Network) -> None:
     server = installed(network, "server")
-    server.type("dfs-server --data /srv/dfs --listen 0.0.0.0:7440")
+    # The laptop has only the wheel, which cannot log in.
+    server.type("dfs-server --data /srv/dfs --listen 0.0.0.0:7440 --no-authentication")
     laptop = installed(network, "laptop", "The Python package")
     program = laptop.file(
         "import dfs, importlib.metadata\n"

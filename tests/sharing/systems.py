@@ -73,6 +73,8 @@ class System:
             "HOME": str(directory),
             "TMPDIR": str(directory),
             "DFS_IDENTITIES": str(directory / "identities"),
+            # The variants with authentication secure their directories.
+            "DFS_NO_AUTHENTICATION": "1",
         }
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.caches: dict[str, str] = {}

@@ -22,6 +22,8 @@ const UNMOUNT_WITHIN: Duration = Duration::from_secs(60);
 pub struct MountBuilder<'w> {
     world: &'w World,
     spec: Spec,
+    /// The address and the data directory of a server with default authentication.
+    local_server: Option<(String, PathBuf)>,
 }
 
 #[derive(Clone)]
@@ -39,6 +41,8 @@ struct Spec {
     identities: PathBuf,
     /// The invitation code with which it enrolls.
     invitation: Option<String>,
+    /// Whether it has no credentials, and is a user of the server's machine.
+    is_local: bool,
     /// The command and arguments that start the program, if any.
     wrapper: Vec<String>,
 }
@@ -46,13 +50,9 @@ struct Spec {
 impl<'w> MountBuilder<'w> {
     pub(crate) fn new(world: &'w World, server: &Server, name: &str) -> MountBuilder<'w> {
         let dir = world.dir().canonicalize().expect("the world's folder exists");
-        let invited = || {
-            static GUESTS: AtomicU32 = AtomicU32::new(0);
-            let guest = format!("{name}-{}", GUESTS.fetch_add(1, Ordering::Relaxed));
-            secured::administer(server.data(), &format!("invite {guest} --root --admin"))
-        };
         let spec = Spec {
-            invitation: secured::are_all().then(invited),
+            invitation: None,
+            is_local: false,
             name: name.to_owned(),
             program: programs::ours("dfs-fuse"),
             source: server.source(),
@@ -64,7 +64,9 @@ impl<'w> MountBuilder<'w> {
             net: None,
             identities: dir.join(format!("identities-{name}")),
         };
-        MountBuilder { world, spec }
+        let local_server =
+            server.has_default_authentication().then(|| (server.source(), server.data().into()));
+        MountBuilder { world, spec, local_server }
     }
 
     /// Adds a mount option.
@@ -141,7 +143,26 @@ impl<'w> MountBuilder<'w> {
         (mount, output)
     }
 
-    fn prepare(self) -> Mount {
+    /// Invites a mount that the server would not admit as root of its own machine.
+    fn authenticate(&mut self) {
+        static MEMBERS: AtomicU32 = AtomicU32::new(0);
+        let Some((address, data)) = &self.local_server else { return };
+        let Spec { name, source, options, wrapper, .. } = &self.spec;
+        if options.iter().any(|option| option.contains("invite=")) {
+            return;
+        }
+        let is_root = !wrapper.iter().any(|word| word == "setpriv");
+        if is_root && source.starts_with(address) && !secured::are_all() {
+            self.spec.is_local = true;
+            return;
+        }
+        let member = format!("{name}-{}", MEMBERS.fetch_add(1, Ordering::Relaxed));
+        let invitation = secured::administer(data, &format!("invite {member} --root --admin"));
+        self.spec.invitation = Some(invitation);
+    }
+
+    fn prepare(mut self) -> Mount {
+        self.authenticate();
         std::fs::create_dir_all(&self.spec.path).expect("cannot create a mount point");
         let left = self.world.left().clone();
         left.mount(&self.spec.path);
@@ -204,7 +225,7 @@ impl Mount {
         let mut command = inside(net, &words.next().expect("there is a program"), &[]);
         command.args(words);
         command.arg(&self.spec.source).arg(&self.spec.path).args(["-o", &self.options()]);
-        command.env("DFS_IDENTITIES", &self.spec.identities);
+        command.envs((!self.spec.is_local).then_some(("DFS_IDENTITIES", &self.spec.identities)));
         let output = shell::output_within(MOUNT_WITHIN, command);
         let all = Process::find_all("dfs-fuse", &self.spec.path);
         let keeper = all.into_iter().find(|process| process.name() == "dfs-keeper");

@@ -1,5 +1,5 @@
-//! Servers with authentication enabled. With `DFS_E2E_SECURED=1`, all test servers require
-//! authentication and all mounts are invited.
+//! Invitations. With `DFS_E2E_SECURED=1`, the mounts of default servers log in and use TLS, instead
+//! of the local socket.
 
 use crate::{programs, shell};
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Returns whether authentication is enabled for all test servers.
+/// Returns whether all mounts of default servers log in.
 pub fn are_all() -> bool {
     std::env::var_os("DFS_E2E_SECURED").is_some_and(|wish| wish == "1")
 }

@@ -3,7 +3,7 @@
 use crate::network::{Host, inside};
 use crate::process::Process;
 use crate::world::{Resources, World};
-use crate::{logs, programs, secured, sizes, wait};
+use crate::{logs, programs, sizes, wait};
 use nix::sys::signal::Signal;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -22,6 +22,11 @@ const FURTHER_STARTS: usize = 4;
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 /// Work that needs no reply takes milliseconds.
 const STOPPED_MAX: Duration = Duration::from_secs(20);
+
+/// The variable that disables authentication.
+const NO_AUTHENTICATION: &str = "DFS_NO_AUTHENTICATION";
+/// The options of servers that have other peers than mounts and commands.
+const WITH_PEERS: [&str; 4] = ["--role", "--num-file-servers", "--metadata", "--http-listen"];
 
 /// The session term of servers that are built with [`ServerBuilder::short_session`].
 pub const SHORT_SESSION: Duration = Duration::from_secs(5);
@@ -79,6 +84,11 @@ impl<'w> ServerBuilder<'w> {
         self.env(("DFS_TEST_TIMERS", "session=3600s"))
     }
 
+    /// Disables authentication, unless the directory has it. Earlier releases ignore the variable.
+    pub fn without_authentication(self) -> Self {
+        self.env((NO_AUTHENTICATION, "1"))
+    }
+
     /// Sets an environment variable.
     pub fn env(mut self, (name, value): (&str, &str)) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
@@ -117,10 +127,22 @@ impl<'w> ServerBuilder<'w> {
         self.start_until("")
     }
 
-    fn start_until(self, line: &'static str) -> Server {
-        if secured::are_all() {
-            secured::administer(&self.data, "secure");
+    /// Whether the test expects peers without credentials: file stores, HTTP clients, other hosts,
+    /// or the clients of an earlier release or of a directory without authentication.
+    fn has_anonymous_peers(&self) -> bool {
+        self.args.iter().any(|arg| WITH_PEERS.iter().any(|option| arg.starts_with(option)))
+            || self.net.is_some()
+            || self.program != programs::ours("dfs-server")
+            || self.data.join("format").exists() && !self.data.join("security").exists()
+    }
+
+    fn start_until(mut self, line: &'static str) -> Server {
+        if self.has_anonymous_peers() {
+            self = self.without_authentication();
         }
+        let has_chosen = self.env.iter().any(|(name, _)| name == NO_AUTHENTICATION)
+            || self.args.iter().any(|arg| arg == "--secure" || arg.starts_with("--join"))
+            || self.data.join("security").exists();
         let log = match self.data.file_name() {
             Some(name) if name != "data" => Path::new(name).with_extension("log"),
             _ => "server.log".into(),
@@ -135,6 +157,7 @@ impl<'w> ServerBuilder<'w> {
             program: self.program,
             log: self.world.dir().join(log),
             line,
+            is_default: !has_chosen,
         };
         self.world.left().log("server", &spec.log);
         let starts = sizes::server_kills() + FURTHER_STARTS;
@@ -161,6 +184,8 @@ struct Spec {
     log: PathBuf,
     /// The output line that signals a completed start.
     line: &'static str,
+    /// Whether it has authentication only because that is the default.
+    is_default: bool,
 }
 
 impl Spec {
@@ -232,6 +257,12 @@ impl Server {
     /// Returns the data directory.
     pub fn data(&self) -> &Path {
         &self.spec.data
+    }
+
+    /// Whether it has authentication although its test has not asked for that, and so issues no
+    /// invitations.
+    pub(crate) fn has_default_authentication(&self) -> bool {
+        self.spec.is_default
     }
 
     /// The directory of its program.

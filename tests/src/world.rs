@@ -28,6 +28,8 @@ pub struct World {
     left: Arc<Resources>,
     dir: TempDir,
     has_long_deadlines: AtomicBool,
+    /// Whether servers run without authentication.
+    is_open: AtomicBool,
 }
 
 /// The resources to clean up, shared with the watchdog and with servers and mounts.
@@ -129,6 +131,7 @@ impl World {
             left,
             dir,
             has_long_deadlines,
+            is_open: AtomicBool::new(false),
         }
     }
 
@@ -171,7 +174,16 @@ impl World {
 
     /// Sets up a server with its data in this world.
     pub fn server_builder(&self) -> ServerBuilder<'_> {
-        ServerBuilder::new(self)
+        let builder = ServerBuilder::new(self);
+        match self.is_open.load(Ordering::Relaxed) {
+            true => builder.without_authentication(),
+            false => builder,
+        }
+    }
+
+    /// Starts all later servers without authentication, so that a restored one needs no keys.
+    pub fn disable_authentication(&self) {
+        self.is_open.store(true, Ordering::Relaxed);
     }
 
     /// A server with defaults.

@@ -11,7 +11,7 @@ mod files;
 mod identity;
 mod invitation;
 mod key;
-pub mod owner;
+pub mod local;
 pub mod pem;
 pub mod pem_file;
 mod pin;

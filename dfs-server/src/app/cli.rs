@@ -15,7 +15,7 @@ pub use cluster::{Cluster, Role};
 pub use list_files::list_files;
 
 use crate::api::http::PublicUrl;
-use crate::auth::{TlsFiles, command};
+use crate::auth::{Authentication, TlsFiles, command};
 use crate::identity::Abandon;
 use crate::maintenance::bucket::{Action, Source};
 use crate::nameserver::RootDir;
@@ -82,8 +82,8 @@ pub struct Options {
     pub history: bool,
     /// The root directory of a new file system.
     pub root: RootDir,
-    /// Enable authentication if the file system has none.
-    pub secure: bool,
+    /// What to do if the data directory has no credentials.
+    pub authentication: Authentication,
     /// The invitation with which this server joins its cluster.
     pub join: Option<dfs_tls::Invitation>,
     /// Certificates from an external CA.
@@ -247,7 +247,7 @@ mod tests {
             (&["--restore", "s3:/b", "--data", "/d"], "is written as s3://NAME/PREFIX"),
             (&["--data", "/d", "--http-public-url", "https://a.example"], "requires --http-listen"),
             (&["--data", "/d", "--http-public-url", "a.example"], "url a.example: it must begin"),
-            (&["--data", "/d", "--http-listen", "0.0.0.0:7480"], "must be a loopback address"),
+            (&["--data=/d", "--http-listen=0.0.0.0:1", "--no-authentication"], "be a loopback"),
             (&["--data", "/d", "--http-user", "no such"], "--http-user no such: no user"),
             (&["--data", "/d", "--root-owner", "no such"], "no user 'no such'"),
             (

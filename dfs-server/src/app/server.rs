@@ -34,7 +34,8 @@ use crate::api::grpc::{ClusterState, Services};
 use crate::api::http::{self, Encrypted, Http};
 use crate::app::cli::{Listen, Options, Role};
 use crate::auth::{
-    Acceptor, Authenticator, Security, check_directory, credentials, enrollment, requirement,
+    Acceptor, Authentication, Authenticator, Security, check_directory, credentials, enrollment,
+    failover, requirement,
 };
 use crate::bucket::{Mirror, binding};
 use crate::clock::SystemClock;
@@ -161,7 +162,7 @@ async fn start(
     let standby = Standby::start(options, &ports, tasks)?;
     let mut fitness = database::wait_until_available(options, &objects, &mut bucket).await?;
     // Only now: a name server that has lost its keys must not replace the CA of its cluster.
-    if options.secure && !data.is_secured()? {
+    if options.authentication == Authentication::Enabled && !data.is_secured()? {
         enrollment::secure(data)?;
     }
     if options.cluster.oracle.is_some() {
@@ -242,7 +243,7 @@ fn open(
         )?)),
     };
     moving::check_not_moved(&*store)?;
-    requirement::check(&*store, data.path())?;
+    requirement::check(&*store, data.path(), options.authentication)?;
     admission.verify(&*store, &objects)?;
     Connection::check(bucket.as_ref(), &*store)?;
     if let Some(objects) =
@@ -251,6 +252,12 @@ fn open(
         binding::check_objects_are_local(&*store, objects)?;
     }
     import::check(&*store, data, options.import.as_deref())?;
+    // After all checks, so that a refused start leaves the choice open; and before the file system
+    // exists, so that it is not open after a crash.
+    if options.authentication == Authentication::Default && !data.is_secured()? {
+        failover::record_oracle(data.path(), cluster.oracle.as_deref())?;
+        enrollment::secure(data)?;
+    }
     let server =
         NameServer::start_in(tasks.clone(), store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
@@ -356,8 +363,10 @@ async fn serve(
     }
     // Last, so that everything else is up once a client is served.
     for port in ports.rpc {
-        if let (Some(security), RpcPort::Tcp(port)) = (&security, &port) {
-            security.announce_owner_in(tasks, port.address);
+        if let (Some(security), RpcPort::Tcp(port)) = (&security, &port)
+            && let Some(local) = security.listen_locally(tasks, port.address)
+        {
+            workers.listen_announced(&mut listeners, local, &acceptor, &routes);
         }
         workers.listen(&mut listeners, port, &acceptor, &routes)?;
     }
@@ -441,7 +450,7 @@ fn announce(options: &Options, secured: bool) {
         {
             tracing::warn!(
                 "authentication is disabled on {address}: use it on trusted networks only \
-                 (`dfs-server secure` enables authentication)"
+                 (--secure enables authentication)"
             );
         }
     }

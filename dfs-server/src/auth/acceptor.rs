@@ -1,9 +1,8 @@
 //! The connection acceptor: performs the TLS handshake and authenticates the peer.
 
 use super::channel::Wire;
-use super::{Audit, Peer, machine};
+use super::{Audit, LocalUser, Peer, owner};
 use crate::auth::draining::DrainingStream;
-use dfs_core::access::Credentials;
 use dfs_core::limits::{HANDSHAKE_MAX, UNAUTHENTICATED_PER_ADDRESS, UNAUTHENTICATED_TIMEOUT};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::MonitoredStream;
@@ -13,7 +12,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::collections::HashMap;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,7 +29,7 @@ const TLS: u8 = 0x16;
 /// A silent client is pinged after this time, and dropped after the same time without progress.
 pub const KEEPALIVE: Duration = Duration::from_secs(20);
 
-/// Authenticates peers by their certificates.
+/// Authenticates peers by their certificates, or by the user that the kernel names.
 pub trait Authenticator: Send + Sync {
     /// The TLS configuration.
     fn tls(&self) -> Arc<ServerConfig>;
@@ -41,6 +40,9 @@ pub trait Authenticator: Send + Sync {
     /// Authenticates the first certificate of a chain. May block on the disk. Fails with
     /// `NotPermitted`.
     fn know(&self, chain: &[CertificateDer<'_>], binding: Option<[u8; 32]>) -> Result<Arc<Peer>>;
+
+    /// Admits an ordinary user of this machine. May block on the disk. Fails with `NotPermitted`.
+    fn know_local(&self, user: LocalUser) -> Result<Arc<Peer>>;
 }
 
 /// Accepts connections and limits the unauthenticated ones per address.
@@ -84,16 +86,45 @@ impl Acceptor {
         self.authenticator.is_some()
     }
 
-    /// Identifies a local process by its socket credentials; `None` if it has disconnected.
+    /// Identifies a process at a socket of `--listen`; `None` if it has disconnected.
     pub async fn accept_local(&self, stream: UnixStream) -> Option<Connection> {
-        if self.authenticator.is_none() {
+        self.accept_unix(stream, LocalUser::name).await
+    }
+
+    /// The same at the announced socket. A session of the owner continues there after one that
+    /// used the owner's certificate, so both have one name.
+    pub(crate) async fn accept_announced(&self, stream: UnixStream) -> Option<Connection> {
+        self.accept_unix(stream, |_| owner::NAME.into()).await
+    }
+
+    async fn accept_unix(
+        &self,
+        stream: UnixStream,
+        owner_name: fn(LocalUser) -> String,
+    ) -> Option<Connection> {
+        let Some(authenticator) = &self.authenticator else {
             return Some(Connection::new(Box::new(stream), None, Peer::trusted().into(), None));
-        }
-        let uid = stream.peer_cred().ok()?.uid();
-        let who =
-            dfs_threads::spawn_blocking(move || machine::user(&uid.to_string())).await.ok()?;
-        let who = who.unwrap_or_else(|_| Credentials::new(uid, uid, Vec::new()));
-        Some(Connection::new(Box::new(stream), None, Peer::local(who).into(), None))
+        };
+        let process = stream.peer_cred().ok()?;
+        let (user, verifier) =
+            (LocalUser { uid: process.uid(), gid: process.gid() }, authenticator.clone());
+        let known = match user.is_owner() {
+            true => Ok(Peer::owner(owner_name(user)).into()),
+            false => dfs_threads::spawn_blocking(move || verifier.know_local(user)).await.ok()?,
+        };
+        let (peer, slot) = match known {
+            Ok(peer) => {
+                authenticator.audit().note("login", peer.name(), "from this machine");
+                (peer, None)
+            }
+            // Keep the connection, so that the client's calls get the reason.
+            Err(error) => {
+                authenticator.audit().note("refused", &user.name(), &error.message);
+                let slot = self.unauthenticated(Ipv4Addr::UNSPECIFIED.into())?;
+                (Peer::refused(error.message).into(), Some(slot))
+            }
+        };
+        Some(Connection::new(Box::new(stream), None, peer, slot))
     }
 
     /// Authenticates a TCP peer; `None` if the handshake fails or its address is over the limit.

@@ -4,7 +4,8 @@ use super::authority::{self, Kind};
 use super::host_users::HostUsers;
 use super::trust::RevocationList;
 use super::{
-    Audit, AuthenticatedMember, Authenticator, Member, Peer, Security, machine, now, owner,
+    Audit, AuthenticatedMember, Authenticator, LocalUser, Member, Peer, Security, machine, now,
+    owner,
 };
 use crate::storage::disk;
 use crate::timers::timers;
@@ -152,7 +153,10 @@ impl Security {
         let (peers, mut regrouped) = (self.known.lock().peers.clone(), BTreeMap::new());
         for peer in peers.iter().filter_map(Weak::upgrade) {
             let Some(was) = peer.admitted().filter(|was| was.name != owner::NAME) else { continue };
-            let is = self.members.get(&was.name).and_then(|is| self.admit(is, &was.pin));
+            let is = match LocalUser::of(was) {
+                Some(user) => self.admit_local(user),
+                None => self.members.get(&was.name).and_then(|is| self.admit(is, &was.pin)),
+            };
             if is.as_ref().is_ok_and(|is| is == was) || peer.is_over() {
                 continue;
             }
@@ -165,6 +169,26 @@ impl Security {
             self.known.lock().revoked.add(peer.name(), now());
         }
         regrouped.values().for_each(|member| drop(self.apply_groups(member)));
+    }
+
+    /// The peer of a new connection, which ends when the member's access does.
+    fn connected(
+        &self,
+        admitted: AuthenticatedMember,
+        is_at_stores: bool,
+        binding: Option<[u8; 32]>,
+    ) -> Arc<Peer> {
+        // This connection may belong to a mount that still relies on the old groups.
+        let runtime = Handle::try_current().ok();
+        if let Some((applied, runtime)) = self.apply_groups(&admitted).zip(runtime.as_ref()) {
+            let _ = runtime.block_on(async { timeout(RECALL_WAIT, applied).await });
+        }
+        let peer = Arc::new(Peer::member(admitted, is_at_stores, binding));
+        let mut known = self.known.lock();
+        known.peers.retain(|peer| peer.strong_count() > 0);
+        known.peers.push(Arc::downgrade(&peer));
+        known.runtime = runtime;
+        peer
     }
 
     /// Closes the connections of a member that have other groups than `current`. Its mounts first
@@ -215,18 +239,12 @@ impl Authenticator for Security {
             return Ok(Arc::new(Peer::name_server()));
         }
         let admitted = self.authenticate(chain)?;
-        // This connection may belong to a mount that still relies on the old groups.
-        let runtime = Handle::try_current().ok();
-        if let Some((applied, runtime)) = self.apply_groups(&admitted).zip(runtime.as_ref()) {
-            let _ = runtime.block_on(async { timeout(RECALL_WAIT, applied).await });
-        }
         // The owner's identity is found by the name server's address, so its data goes through here.
         let is_at_stores = is_ours && admitted.name != owner::NAME;
-        let peer = Arc::new(Peer::member(admitted, is_at_stores, binding));
-        let mut known = self.known.lock();
-        known.peers.retain(|peer| peer.strong_count() > 0);
-        known.peers.push(Arc::downgrade(&peer));
-        known.runtime = runtime;
-        Ok(peer)
+        Ok(self.connected(admitted, is_at_stores, binding))
+    }
+
+    fn know_local(&self, user: LocalUser) -> Result<Arc<Peer>> {
+        Ok(self.connected(self.admit_local(user)?, false, None))
     }
 }

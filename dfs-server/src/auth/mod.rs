@@ -3,7 +3,9 @@
 //! Authentication is enabled when the data directory contains `security`, with a CA (`authority`)
 //! and one file per member (`members`). `acceptor` authenticates each connection and creates its
 //! [`Peer`], which then authorizes every call. A connection is closed when its member's access ends
-//! or changes. `command` implements the administrative commands.
+//! or changes. The users of the server's machine need no certificate (`local`). `requirement`
+//! decides whether a server may run without all this. `command` implements the administrative
+//! commands.
 //!
 //! File stores have no member list. They are members themselves (`store_identity`) and serve
 //! clients that present a capability signed by the name server (`trust`).
@@ -21,6 +23,7 @@ pub(crate) mod enrollment;
 pub(crate) mod failover;
 mod host_users;
 mod issuing;
+mod local;
 pub mod machine;
 mod member_watch;
 mod members;
@@ -40,16 +43,17 @@ pub use audit::Audit;
 pub(crate) use channel::route as open_route;
 pub use channel::{Encrypted, open as open_channel};
 pub use issuing::IssuedCertificate;
+pub use local::LocalUser;
 pub use members::{Member, Members};
 pub use peer::{AuthenticatedMember, LOGIN_HINT, Peer, StoreRole, UNAUTHENTICATED};
 pub(crate) use queries::MemberRows;
 pub use queries::{SessionOwners, SubtreeResolver};
+pub use requirement::Authentication;
 pub use standby::{StandbyMembers, encrypted};
 pub use store_identity::StoreIdentity;
 pub use tls_files::TlsFiles;
 
 use crate::storage::datadir::{self, DataDir};
-use crate::tasks::Tasks;
 use authority::{CertificateAuthority, Kind};
 use connections::MemberCache;
 use dfs_core::access::{AccessScope, Credentials, TrustLevel};
@@ -168,15 +172,6 @@ impl Security {
         }
         let config = resolver::for_browsers(&self.authority, tls_files.server.clone(), names)?;
         Ok(Arc::new(config).into())
-    }
-
-    /// Tells local clients of this TCP address where the owner's identity is.
-    pub fn announce_owner(&self, address: SocketAddr) {
-        self.announce_owner_in(&Tasks::default(), address);
-    }
-
-    pub(crate) fn announce_owner_in(&self, tasks: &Tasks, address: SocketAddr) {
-        owner::announce(tasks, &self.directory, address);
     }
 
     /// Records the address of the console.

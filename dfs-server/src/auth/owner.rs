@@ -1,4 +1,4 @@
-//! The identity with which the owner of the data directory needs no invitation (`dfs_tls::owner`).
+//! The identity with which the owner of the data directory calls the server over TCP.
 //!
 //! Each start replaces it, and only the newest certificate is accepted. It gives no more than the
 //! CA key beside it does.
@@ -6,7 +6,6 @@
 use super::authority::{self, CertificateAuthority, Kind};
 use super::{AuthenticatedMember, channel, seconds};
 use crate::storage::datadir;
-use crate::tasks::Tasks;
 use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
@@ -18,20 +17,16 @@ use dfs_tls::{Connector, Identity, IdentityDir, Key, Pin, SERVER_NAME};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
-use tokio::io::AsyncWriteExt;
-use tokio::net::UnixListener;
 use tonic::transport::Channel;
 
 /// The owner's name in logs and listings. No member can have it.
 pub const NAME: &str = "@owner";
 /// The directory of the identity, in `security`.
-const IDENTITY: &str = "owner";
+pub(super) const IDENTITY: &str = "owner";
 /// The file in `security` with a TCP address of the server.
 const LOCAL_ADDRESS: &str = "local-address";
 /// Longest wait of a command for the server.
 const REPLY_WAIT: Duration = Duration::from_secs(10);
-/// Pause after a failed `accept`.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// Replaces the identity. Returns what its certificate permits.
 pub fn issue(directory: &Path, authority: &CertificateAuthority) -> Result<AuthenticatedMember> {
@@ -51,40 +46,16 @@ pub fn issue(directory: &Path, authority: &CertificateAuthority) -> Result<Authe
     })
 }
 
-/// Tells local clients of this TCP address where the identity is, until the runtime ends.
-/// Other clients do not depend on it, so a failure is only logged.
-pub(super) fn announce(tasks: &Tasks, directory: &Path, address: SocketAddr) {
+/// Records a TCP address of the server for the administrative commands. Clients do not depend on
+/// it, so a failure is only logged.
+pub(super) fn record_address(directory: &Path, address: SocketAddr) {
     let noted = datadir::replace(directory, LOCAL_ADDRESS, address.to_string().as_bytes());
     if let Err(error) = noted {
         tracing::warn!(%error, "cannot record the address for `dfs-server invite`");
     }
-    let bound = std::path::absolute(directory.join(IDENTITY)).and_then(|identity| {
-        let listener = UnixListener::bind(dfs_tls::owner::socket_name(address))?;
-        Ok((listener, dfs_tls::owner::announcement(&identity)))
-    });
-    match bound {
-        Ok((listener, announcement)) => {
-            drop(tasks.spawn("owner announcement", serve_announcement(listener, announcement)))
-        }
-        Err(error) => tracing::warn!(%error, %address, "cannot announce the owner's identity"),
-    }
 }
 
-async fn serve_announcement(listener: UnixListener, announcement: Vec<u8>) {
-    loop {
-        match listener.accept().await {
-            // It fits into the buffer of a new socket. A client that has left does not need it.
-            Ok((mut stream, _)) => drop(stream.write_all(&announcement).await),
-            Err(error) => {
-                // No event signals that a descriptor is free again.
-                tracing::warn!(%error, "cannot accept a request for the owner's identity");
-                tokio::time::sleep(PAUSE).await;
-            }
-        }
-    }
-}
-
-/// The address that the server has announced last.
+/// The address that the server has recorded last.
 pub(super) fn local_address(directory: &Path) -> Option<String> {
     std::fs::read_to_string(directory.join(LOCAL_ADDRESS)).ok()
 }

@@ -142,9 +142,9 @@ enum PeerKind {
     Trusted,
     /// An unauthenticated peer, with the reason if its certificate was rejected.
     Unauthenticated { why: String },
-    /// A local user on a Unix socket.
-    Local { name: String, admin: bool },
-    /// A member with a certificate.
+    /// Root or the server's user, on a Unix socket.
+    Owner { name: String },
+    /// A member with a certificate, or another user on a Unix socket.
     Member(Box<AuthenticatedMember>),
     /// The name server of this cluster.
     NameServer,
@@ -171,7 +171,7 @@ impl PeerKind {
         match self {
             PeerKind::Trusted => "",
             PeerKind::Unauthenticated { .. } => UNAUTHENTICATED,
-            PeerKind::Local { name, .. } => name,
+            PeerKind::Owner { name } => name,
             PeerKind::Member(member) => &member.name,
             PeerKind::NameServer => "the name server",
             PeerKind::Store { name, .. } | PeerKind::Client { name } => name,
@@ -232,12 +232,9 @@ impl Peer {
         Peer::new(who, TrustLevel::One(Credentials::nobody()), AccessScope::default())
     }
 
-    /// A local process. Root and the server's own user may act as any user.
-    pub fn local(who: Credentials) -> Peer {
-        let name = format!("uid:{}", who.uid);
-        let admin = who.uid == 0 || who.uid == crate::storage::disk::own_user();
-        let speaker = if admin { TrustLevel::Everybody } else { TrustLevel::One(who) };
-        Peer::new(PeerKind::Local { name, admin }, speaker, AccessScope::default())
+    /// A local process of root or the server's user, which may act as any user.
+    pub(super) fn owner(name: String) -> Peer {
+        Peer::new(PeerKind::Owner { name }, TrustLevel::Everybody, AccessScope::default())
     }
 
     /// A member with a certificate from the server's CA or an external one.
@@ -264,13 +261,11 @@ impl Peer {
     /// The peer's role at a file store.
     pub fn at_store(&self) -> StoreRole<'_> {
         match &self.who {
-            PeerKind::Trusted | PeerKind::NameServer | PeerKind::Local { admin: true, .. } => {
-                StoreRole::Trusted
-            }
+            PeerKind::Trusted | PeerKind::NameServer | PeerKind::Owner { .. } => StoreRole::Trusted,
             PeerKind::Member(member) if member.rights.store => StoreRole::Trusted,
             PeerKind::Member(_) | PeerKind::Client { .. } => StoreRole::Client(self.name()),
             PeerKind::Store { pin, .. } => StoreRole::Store(*pin),
-            PeerKind::Unauthenticated { .. } | PeerKind::Local { .. } => StoreRole::Nobody,
+            PeerKind::Unauthenticated { .. } => StoreRole::Nobody,
         }
     }
 
@@ -293,7 +288,7 @@ impl Peer {
         self.who.name()
     }
 
-    /// The member, if the peer has a valid certificate.
+    /// The member, if the peer has a valid certificate or is an ordinary local user.
     pub fn admitted(&self) -> Option<&AuthenticatedMember> {
         match &self.who {
             PeerKind::Member(admitted) => Some(admitted),
@@ -316,9 +311,7 @@ impl Peer {
             | PeerKind::Unauthenticated { .. }
             | PeerKind::NameServer
             | PeerKind::Client { .. } => Rights::default(),
-            PeerKind::Local { admin, .. } => {
-                Rights { admin: *admin, root: *admin, ..Rights::default() }
-            }
+            PeerKind::Owner { .. } => Rights { admin: true, root: true, ..Rights::default() },
         }
     }
 
@@ -326,8 +319,8 @@ impl Peer {
     pub fn is_admin(&self) -> bool {
         match &self.who {
             PeerKind::Trusted | PeerKind::NameServer | PeerKind::Store { .. } => true,
+            PeerKind::Owner { .. } => true,
             PeerKind::Unauthenticated { .. } | PeerKind::Client { .. } => false,
-            PeerKind::Local { admin, .. } => *admin,
             PeerKind::Member(member) => member.rights.admin || member.rights.store,
         }
     }

@@ -6,7 +6,7 @@
 use super::authority::{Kind, subject_of};
 use super::channel::{self, Encrypted};
 use super::resolver::{self, CurrentCertificate};
-use super::{Audit, Authenticator, Peer};
+use super::{Audit, Authenticator, LocalUser, Peer};
 use crate::storage::datadir::DataDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
@@ -84,5 +84,9 @@ impl Authenticator for StoreIdentity {
             Kind::Store => Peer::store(name, Pin::of(certificate)),
             Kind::Client => Peer::client(name),
         }))
+    }
+
+    fn know_local(&self, _: LocalUser) -> Result<Arc<Peer>> {
+        fail!(NotPermitted, "a file store serves local users only through the name server")
     }
 }

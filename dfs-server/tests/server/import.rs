@@ -24,7 +24,11 @@ async fn import(data: &Path, source: &Path) -> (Process, Running) {
 /// The error output of a server that refuses to start.
 fn refusal(data: &Path, args: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dfs-server"));
-    command.arg("--data").arg(data).args(["--listen", "127.0.0.1:0"]).args(args);
+    command
+        .arg("--data")
+        .arg(data)
+        .args(["--listen=127.0.0.1:0", "--no-authentication"])
+        .args(args);
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     String::from_utf8(output.stderr).unwrap()

@@ -35,6 +35,7 @@ fn assert_eio(result: io::Result<()>) {
 #[test]
 fn regression_writer_does_not_continue_after_data_that_a_restore_has_lost() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server();
         let strict = w.mount_builder(&server, "b").option("mode=strict").option("restart").start();
         let plain = w.mount_builder(&server, "a").option("restart").start();
@@ -68,6 +69,7 @@ fn regression_writer_does_not_continue_after_data_that_a_restore_has_lost() {
 #[test]
 fn regression_writer_notices_a_rollback_after_another_client_has_written_the_file() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server_builder().short_session().start();
         let relay = Relay::to(server.address());
         let builder = |name| w.mount_builder(&server, name).source(relay.address().to_string());
@@ -96,6 +98,7 @@ fn regression_writer_notices_a_rollback_after_another_client_has_written_the_fil
 #[test]
 fn regression_mount_moves_to_a_copy_that_started_before_its_server() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server_builder().short_session().start();
         let relay = Relay::to(server.address());
         let a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
@@ -154,6 +157,7 @@ fn regression_lock_is_lost_at_a_restored_server_with_the_same_epoch() {
 #[test]
 fn regression_fsync_succeeds_if_a_restore_has_left_its_file_unchanged() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server();
         let _a = w.mount(&server, "a");
         // A child of this process would wait for the server when it closes an inherited descriptor.
@@ -173,6 +177,7 @@ fn regression_fsync_succeeds_if_a_restore_has_left_its_file_unchanged() {
 #[test]
 fn regression_append_does_not_follow_buffered_ones_that_a_restore_has_refused() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server_builder().short_session().start();
         let relay = Relay::to(server.address());
         let builder = w.mount_builder(&server, "a").option("mode=strict,write_back=on");
@@ -211,6 +216,7 @@ fn regression_waiting_truncation_does_not_reach_a_file_that_was_rolled_back() {
 
 fn stores_after_a_rollback(option: &'static str, flags: i32) {
     world::run(LIMIT, move |w| {
+        w.disable_authentication();
         let server = w.server();
         let a = w.mount_builder(&server, "a").option(option).start();
         sh(w, &server, "printf old > a/f; sync a/f; dfs backup copy");

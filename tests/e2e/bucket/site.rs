@@ -44,6 +44,7 @@ impl<'w> Site<'w> {
     }
 
     pub fn start_with(w: &'w World, provider: s3::Provider) -> Site<'w> {
+        w.disable_authentication();
         let s3 = s3::Server::start_with(provider);
         w.left().process(dfs_tests::process::Process::running(s3.pid() as i32).unwrap());
         fs::write(w.dir().join("key"), "0123456789abcdef".repeat(4) + "\n").unwrap();
@@ -95,7 +96,10 @@ impl<'w> Site<'w> {
         let variables =
             s3::environment(self.gateway.address).map(|(name, it)| format!("{name}='{it}'"));
         let programs = programs::ours("dfs").with_file_name("");
-        let settings = format!("export PATH='{}':$PATH DFS_SERVER={server}", programs.display());
+        let settings = format!(
+            "export PATH='{}':$PATH DFS_SERVER={server} DFS_NO_AUTHENTICATION=1",
+            programs.display()
+        );
         shell::try_script(
             STEP,
             self.w.dir(),

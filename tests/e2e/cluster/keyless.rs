@@ -16,6 +16,7 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(30);
 fn assert_refused(w: &World, engines: &Engines, subject: &str) {
     let mut command = Command::new(programs::ours("dfs-server"));
     command.args(["--role=name", &format!("--listen={}", free_address()), &engines.oracle()]);
+    command.arg("--no-authentication");
     command.args(["--metadata", &engines.database, "--data"]).arg(w.dir().join("keyless"));
     let output = shell::output_within(COMMAND_LIMIT, command);
     let expected = format!("{subject} requires authentication, but");

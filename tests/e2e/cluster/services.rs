@@ -260,23 +260,3 @@ fn regression_single_server_starts_and_deletes_on_a_full_disk() {
         deletes_on_a_full_disk(w, &disk, &server, &server);
     });
 }
-
-#[test]
-fn regression_systemd_unit_creates_a_certificate_authority_only_for_a_name_server() {
-    world::run(LIMIT, |w| {
-        let unit = programs::workspace().join("scripts/packaging/systemd/dfs-server.service");
-        let unit = fs::read_to_string(unit).unwrap();
-        let line = unit.lines().find_map(|line| line.strip_prefix("ExecStartPre=")).unwrap();
-        let program = programs::ours("dfs-server");
-        let line = line.replace("/usr/bin/dfs-server", program.to_str().unwrap());
-        let joining =
-            ["--role store", "--role=store", "--join dfs-invite:x", "--join=dfs-invite:x"];
-        let all = [("", true), ("--role name", true)].into_iter();
-        let all = all.chain(joining.map(|flags| (flags, false)));
-        for (n, (flags, is_secured)) in all.enumerate() {
-            let line = line.replace("/var/lib/dfs", &format!("data{n}"));
-            shell::script(STEP, w.dir(), &format!("DFS_SERVER_FLAGS='--log info {flags}' {line}"));
-            assert_eq!(w.dir().join(format!("data{n}/security")).exists(), is_secured, "{flags}");
-        }
-    });
-}

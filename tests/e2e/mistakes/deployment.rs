@@ -47,6 +47,8 @@ impl Node {
         let log = File::options().create(true).append(true).open(&self.log).unwrap();
         let mut command = Command::new(programs::ours("dfs-server"));
         command.arg("--data").arg(&self.data).args(["--listen", &self.address]).args(&self.args);
+        // The layout with authentication has a secured directory, which ignores this.
+        command.arg("--no-authentication");
         command.env("DFS_TEST_TIMERS", TIMERS).stdin(Stdio::null());
         command.stdout(log.try_clone().unwrap()).stderr(log);
         self.running = Some(Running::start(command));

@@ -24,6 +24,7 @@ impl<'w> Servers<'w> {
     }
 
     fn of_release(w: &'w World, programs: &Path) -> Servers<'w> {
+        w.disable_authentication();
         let current = w.server_builder().programs(programs).args(["--root-mode", "777"]).start();
         Servers { w, programs: programs.to_owned(), address: current.address(), current }
     }

@@ -1,5 +1,6 @@
 //! Backups of a running server, and restoring them.
 
+use crate::login::administer;
 use crate::world::{World, run};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::paths_client::PathsClient;
@@ -19,6 +20,7 @@ impl World {
         let to = world.base_dir.join("data").display().to_string();
         let output = run(&mut self.dfs(&format!("restore {backup} {to}")));
         assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        administer(&world.base_dir, "secure");
         world.served()
     }
 }

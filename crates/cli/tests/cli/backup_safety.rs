@@ -125,19 +125,22 @@ fn backup_refuses_another_file_system_unless_forced() {
 
 #[test]
 fn backup_refuses_a_server_that_went_back_in_time() {
+    let restore = |name| {
+        format!("mv data/security . && rm -r data && $0 restore {name} data; mv security data")
+    };
     let mut world = World::new();
     world.ok("backup early");
     world.put_large("/file", b'a');
     world.ok("backup bk");
     world.restart_after("true");
     world.ok("backup bk");
-    world.restart_after("rm -r data && $0 restore early data");
+    world.restart_after(&restore("early"));
     // The new branch has more starts and more changes than the backup.
     world.restart_after("true");
     world.restart_after("true");
     world.ok("mkdir a b c d");
     assert!(world.fails("backup bk").contains("lacks changes that the backup has"));
-    world.restart_after("rm -r data && $0 restore bk data");
+    world.restart_after(&restore("bk"));
     assert!(world.has_large("/file", b'a'));
     world.ok("backup bk");
 }

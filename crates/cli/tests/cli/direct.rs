@@ -218,7 +218,8 @@ fn download_outlasts_the_removal_of_its_file_and_the_route_to_the_stores() {
 fn name_server_relays_what_the_client_cannot_transfer_directly() {
     let (cluster, other) = (Cluster::start(3, false), World::without_server().base_dir);
     let address = free_address();
-    let _other = World { server: serve_at(&other, &address, ""), base_dir: other };
+    let _other =
+        World { server: serve_at(&other, &address, "--no-authentication"), base_dir: other };
     // More stripes than are in flight, so that a transfer has objects in every state.
     for (seed, rule, len) in [
         (5, Rule::Drop, 5 * MIB),

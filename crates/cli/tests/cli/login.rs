@@ -145,10 +145,11 @@ fn login_follows_its_file_system_to_other_addresses() {
 
     // A server without authentication works, but not at an address of a login.
     let (base_dir, free) = (World::without_server().base_dir, dfs_fixtures::free_address());
-    let _open = World { server: serve_at(&base_dir, &free.to_string(), ""), base_dir };
+    let _open =
+        World { server: serve_at(&base_dir, &free.to_string(), "--no-authentication"), base_dir };
     laptop.ok(&format!("ls --server {free}"));
     let (base_dir, left) = (World::without_server().base_dir, server.relocate());
-    let _open = World { server: serve_at(&base_dir, &left, ""), base_dir };
+    let _open = World { server: serve_at(&base_dir, &left, "--no-authentication"), base_dir };
     let output = server.user("laptop").fails(&format!("ls --server {left}"));
     assert!(output.contains("not the server that invited you"), "{output}");
 }
@@ -196,9 +197,10 @@ fn owner_of_the_data_directory_needs_no_invitation() {
         assert_eq!(output.code, 0, "{line}: {output:?}");
     }
     assert_eq!(administer(&server.base_dir, "clients"), "");
-    // The files are the proof, not the user of the connection.
-    std::fs::remove_dir_all(server.base_dir.join("data/security/owner")).unwrap();
-    assert!(owner("ls").stderr.contains("`dfs login INVITATION`"));
+    // The kernel names the user only on the Unix socket, so a proxy passes no permissions on.
+    let mut over_tcp = server.dfs("ls");
+    over_tcp.env("DFS_SERVER", &server.address).env("DFS_IDENTITIES", server.base_dir.join("none"));
+    assert!(run(&mut over_tcp).stderr.contains("`dfs login INVITATION`"));
 }
 
 #[test]

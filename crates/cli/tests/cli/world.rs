@@ -163,6 +163,10 @@ pub fn serve_at(base_dir: &Path, address: &str, options: &str) -> Child {
     let mut command = server();
     command.arg("--data").arg(base_dir.join("data")).args(["--listen", address]);
     command.current_dir(base_dir).args(options.split_whitespace());
+    if options.contains("--role") {
+        // File stores join uninvited, unless their directories are secured.
+        command.arg("--no-authentication");
+    }
     if !options.contains("--root-owner") {
         // The commands run as the user of the tests, who need not be root.
         command.arg(format!("--root-owner={}:{}", geteuid(), getegid()));

@@ -3,6 +3,7 @@
 use super::lookup::{addresses, candidates, has_failover};
 use crate::config::{Address, Wire};
 use dfs_proto::link;
+use dfs_tls::local::LocalServer;
 use dfs_tls::{Connector, Identities, Identity};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
@@ -28,6 +29,14 @@ const LOGIN_PRECEDENCE: Duration = Duration::from_secs(1);
 /// An open connection, and its TCP socket if it has one.
 pub(super) type Opened = (Box<dyn Wire>, Option<RawFd>);
 
+/// How a client proves who it is.
+enum Credential {
+    /// A certificate, for TLS over the TCP connection.
+    Identity(Box<Identity>),
+    /// A connection on which the kernel names the user. It replaces the TCP connection.
+    Local(UnixStream),
+}
+
 /// Opens a connection to a name server.
 pub(super) async fn open(server: &Address) -> io::Result<Opened> {
     Ok(match server {
@@ -47,12 +56,11 @@ async fn open_tcp(server: &str) -> io::Result<Opened> {
     let handshake = |stream: TcpStream| {
         let server = server.to_owned();
         async move {
-            let (socket, identity) = (stream.as_raw_fd(), identity_for(&server, &stream).await?);
-            let is_fallback = identity.is_none()
+            let credential = Box::pin(credential_for(&server, &stream)).await?;
+            let is_fallback = credential.is_none()
                 && has_failover(&server)
                 && !Identities::of_caller().all().is_empty();
-            let wire = encrypted(identity, Connector::of, stream).await?;
-            Ok(((wire, Some(socket)), is_fallback))
+            Ok((authenticated(credential, Connector::of, stream).await?, is_fallback))
         }
     };
     let (_, (opened, _)) = reach_one(server, handshake, |(_, is_fallback)| *is_fallback).await?;
@@ -67,8 +75,11 @@ pub(super) async fn open_store(address: &str, server: &Address) -> io::Result<Op
     let stream = reach(address).await?;
     let socket = Some(stream.as_raw_fd());
     let Address::Tcp(server) = server else { return Ok((Box::new(stream), socket)) };
-    let identity = known_identity(server, &stream).await?;
-    Ok((encrypted(identity, Connector::to_store, stream).await?, socket))
+    let credential = match Identities::of_caller().find(server).map_err(io::Error::other)? {
+        Some(login) => Some(Credential::Identity(login.into())),
+        None => Box::pin(local_credential(LocalServer::behind(&stream).await?)).await?,
+    };
+    authenticated(credential, Connector::to_store, stream).await
 }
 
 /// Connects to the first name server that answers; only the leader listens.
@@ -169,39 +180,50 @@ async fn connect(host: &str) -> io::Result<TcpStream> {
     Ok(Box::pin(tcp.oneshot(uri)).await.map_err(io::Error::other)?.into_inner())
 }
 
-/// Adds TLS to a new connection if there is an identity for the address, or else for the CA that the
-/// server proves. It is looked up each time, so a new certificate applies immediately. Fails with
-/// `PermissionDenied` if the address belongs to a different server.
+/// Authenticates a new connection if the caller has a credential for its server. That is looked up
+/// each time, so a new certificate applies immediately. Fails with `PermissionDenied` if the address
+/// belongs to a different server.
 pub async fn secured(server: &str, stream: TcpStream) -> io::Result<Box<dyn Wire>> {
-    encrypted(identity_for(server, &stream).await?, Connector::of, stream).await
+    let credential = Box::pin(credential_for(server, &stream)).await?;
+    Ok(authenticated(credential, Connector::of, stream).await?.0)
 }
 
-async fn identity_for(server: &str, stream: &TcpStream) -> io::Result<Option<Identity>> {
-    if let Some(known) = known_identity(server, stream).await? {
-        return Ok(Some(known));
+/// Selects a credential in the order of `docs/reference/access-control.md#logins`.
+async fn credential_for(server: &str, stream: &TcpStream) -> io::Result<Option<Credential>> {
+    let identities = Identities::of_caller();
+    if let Some(login) = identities.find(server).map_err(io::Error::other)? {
+        return Ok(Some(Credential::Identity(login.into())));
     }
-    Box::pin(dfs_tls::recognize(&Identities::of_caller(), server, stream.peer_addr()?)).await
-}
-
-/// The stored identity for an address, or else that of the owner of a local server.
-async fn known_identity(server: &str, stream: &TcpStream) -> io::Result<Option<Identity>> {
-    match Identities::of_caller().find(server).map_err(io::Error::other)? {
-        None => dfs_tls::owner::find(stream).await,
-        stored => Ok(stored),
+    let local = LocalServer::behind(stream).await?;
+    if !local.as_ref().is_some_and(LocalServer::is_owned)
+        && let Some(login) = dfs_tls::recognize(&identities, server, stream.peer_addr()?).await?
+    {
+        return Ok(Some(Credential::Identity(login.into())));
     }
+    local_credential(local).await
 }
 
-async fn encrypted(
-    identity: Option<Identity>,
+async fn local_credential(server: Option<LocalServer>) -> io::Result<Option<Credential>> {
+    let Some(server) = server else { return Ok(None) };
+    Ok(match server.connect().await? {
+        Some(stream) => Some(Credential::Local(stream)),
+        None => server.owner_identity().map(|owner| Credential::Identity(owner.into())),
+    })
+}
+
+async fn authenticated(
+    credential: Option<Credential>,
     to: fn(&Identity) -> dfs_core::Result<Connector>,
     stream: TcpStream,
-) -> io::Result<Box<dyn Wire>> {
-    Ok(match identity {
-        Some(identity) => {
+) -> io::Result<Opened> {
+    let socket = Some(stream.as_raw_fd());
+    Ok(match credential {
+        Some(Credential::Identity(identity)) => {
             let connector = to(&identity).map_err(io::Error::other)?;
-            Box::new(connector.connect(stream).await?)
+            (Box::new(connector.connect(stream).await?), socket)
         }
-        None => Box::new(stream),
+        Some(Credential::Local(local)) => (Box::new(local), None),
+        None => (Box::new(stream), socket),
     })
 }
 

@@ -3,7 +3,7 @@
 use super::bucket::BucketArguments;
 use super::values::{self, address, number, owner};
 use super::{Cluster, Command, DEFAULT_LISTEN, Listen, Options, Role, cluster};
-use crate::auth::{TlsFiles, command};
+use crate::auth::{Authentication, TlsFiles, command};
 use crate::cluster::rebuild;
 use crate::gc::QUARANTINE_RETENTION;
 use crate::maintenance::bucket::{Action, Source};
@@ -137,9 +137,13 @@ struct ClusterArguments {
 
 #[derive(Args)]
 struct Access {
-    /// Enable TLS and authentication first, as the command `secure` does
+    /// Enable TLS and authentication for an existing file system; a new one has them by default
     #[arg(long)]
     secure: bool,
+    /// Let every client act as any user, as DFS_NO_AUTHENTICATION=1 does; has no effect with
+    /// --secure or --join, or once the file system has authentication
+    #[arg(long)]
+    no_authentication: bool,
     /// Join a cluster first, unless that has been done; the invitation supplies --role, and
     /// --name-server or --oracle
     #[arg(long, value_name = "INVITATION", conflicts_with = "secure")]
@@ -277,9 +281,11 @@ impl Arguments {
         if options.http_public_url.is_some() && options.http.is_none() {
             return Err("--http-public-url requires --http-listen".into());
         }
-        let http = options.http.filter(|_| !options.secure && options.join.is_none());
+        let is_open = options.authentication == Authentication::Disabled && options.join.is_none();
+        let http = options.http.filter(|_| is_open);
         http.map_or(Ok(()), |address| values::check_http(address, &options.data))?;
-        if options.secure && options.cluster.role == Role::Store {
+        if options.authentication == Authentication::Enabled && options.cluster.role == Role::Store
+        {
             return Err("--secure is for a name server: a file store uses --join".into());
         }
         // With an invitation, the role is known only after joining.
@@ -324,7 +330,11 @@ impl Arguments {
             root_squash: access.root_squash,
             history: !access.no_history,
             root,
-            secure: access.secure,
+            authentication: values::authentication(
+                access.secure,
+                access.no_authentication,
+                std::env::var_os(values::NO_AUTHENTICATION).as_deref(),
+            )?,
             join: optional(&access.join, |line| line.parse().map_err(|e: FsError| e.message))?,
             given: TlsFiles {
                 server: access.tls_cert.zip(access.tls_key),

@@ -2,12 +2,31 @@
 
 use super::{DEFAULT_LISTEN, Listen};
 use crate::api::http::PublicUrl;
-use crate::auth::machine;
+use crate::auth::{Authentication, machine};
 use crate::storage::datadir;
 use crate::storage::metadata::Durability;
 use nix::unistd::Group;
+use std::ffi::OsStr;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
+
+/// The variable that stands for `--no-authentication`.
+pub const NO_AUTHENTICATION: &str = "DFS_NO_AUTHENTICATION";
+
+/// The choice that `--secure`, `--no-authentication` and the value of its variable make.
+pub fn authentication(
+    secure: bool,
+    disable: bool,
+    variable: Option<&OsStr>,
+) -> Result<Authentication, String> {
+    let value = variable.unwrap_or_default().to_string_lossy();
+    match value.trim() {
+        _ if secure => Ok(Authentication::Enabled),
+        "" | "0" if !disable => Ok(Authentication::Default),
+        "" | "0" | "1" => Ok(Authentication::Disabled),
+        other => Err(format!("{NO_AUTHENTICATION} is 1 or 0, not '{}'", other.escape_debug())),
+    }
+}
 
 pub fn number(flag: &str, max: usize, value: &str) -> Result<usize, String> {
     let found = value.parse().ok().filter(|number| (1..=max).contains(number));
@@ -69,10 +88,21 @@ pub fn check_http(http: SocketAddr, data: &Path) -> Result<(), String> {
     if http.ip().is_loopback() || datadir::is_secured(data).unwrap_or(false) {
         return Ok(());
     }
-    let data = data.display();
     Err(format!(
-        "--http-listen {http}: without authentication it must be a loopback address, such as \
-         127.0.0.1:{}; `dfs-server secure --data {data}` enables authentication",
+        "--http-listen {http}: with --no-authentication it must be a loopback address, such as \
+         127.0.0.1:{}",
         http.port()
     ))
+}
+
+#[test]
+fn authentication_is_disabled_only_on_a_clear_request() {
+    let choice = |secure, disable, value| authentication(secure, disable, Some(OsStr::new(value)));
+    for unset in ["", "0"] {
+        assert_eq!(choice(false, false, unset), Ok(Authentication::Default));
+        assert_eq!(choice(false, true, unset), Ok(Authentication::Disabled));
+    }
+    assert_eq!(choice(false, false, "1\r"), Ok(Authentication::Disabled));
+    assert_eq!(choice(true, true, "1"), Ok(Authentication::Enabled));
+    assert!(choice(false, false, "false").unwrap_err().contains("1 or 0, not 'false'"));
 }

@@ -21,7 +21,7 @@ use std::pin::pin;
 use std::sync::mpsc::sync_channel;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -66,7 +66,7 @@ impl Listeners {
         self.stop.subscribe()
     }
 
-    /// Adds an HTTP server.
+    /// Adds a server that cannot fail.
     pub fn spawn(&mut self, served: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(dfs_threads::boxed(served.map(Ok)));
     }
@@ -185,6 +185,28 @@ impl WorkerPool {
             }
         }
         Ok(())
+    }
+
+    /// The same for the socket that the server announces to the users of its machine.
+    pub(super) fn listen_announced(
+        &self,
+        listeners: &mut Listeners,
+        listener: UnixListener,
+        acceptor: &Acceptor,
+        routes: &Routes,
+    ) {
+        let (acceptor, stopping) = (acceptor.clone(), until(listeners.stopped()));
+        let queues = self.serve(listeners, routes);
+        listeners.spawn(async move {
+            let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
+            let authenticate = |(stream, _): (UnixStream, _)| {
+                let (acceptor, stream) = (acceptor.clone(), stream.into_std());
+                async move {
+                    acceptor.accept_announced(UnixStream::from_std(stream.ok()?).ok()?).await
+                }
+            };
+            accept_all(accept, authenticate, queues, stopping).await;
+        });
     }
 
     /// Starts a gRPC server on every worker and returns their connection queues.

@@ -42,11 +42,11 @@ pub async fn wait_until_available(
     let Some(url) = options.cluster.metadata.clone() else { return Ok(Fitness::default()) };
     // Before the database: a leader records an identity only after it has created the tables.
     let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
-    let data = options.data.clone();
+    let (data, authentication) = (options.data.clone(), options.authentication);
     let open = move || {
         let store = PostgresStore::open_to_lead(&url)?;
         moving::check_not_moved(&store)?;
-        requirement::check(&store, &data)?;
+        requirement::check(&store, &data, authentication)?;
         recorded.verify(&store, abandon).map(|_| store)
     };
     let opened = extend_start(dfs_threads::spawn_blocking(open));

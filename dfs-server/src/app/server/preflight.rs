@@ -3,7 +3,7 @@
 
 use super::{address, ports};
 use crate::app::cli::{Listen, Options, Role};
-use crate::auth::{Audit, TlsFiles, check_directory, credentials};
+use crate::auth::{Audit, Authentication, TlsFiles, check_directory, credentials};
 use crate::cluster::other_stores;
 use crate::storage::datadir::DataDir;
 use anyhow::{Result, ensure};
@@ -30,7 +30,7 @@ pub(super) fn check(options: &Options, data: &DataDir) -> Result<()> {
         }
     }
     let is_secured = data.is_secured()?;
-    if is_secured || options.secure {
+    if is_secured || options.authentication != Authentication::Disabled {
         let directory = is_secured.then(|| check_directory(data)).transpose()?;
         credentials::check(directory.as_deref(), &options.given)?;
         Audit::open(options.audit.clone())?;
@@ -38,9 +38,8 @@ pub(super) fn check(options: &Options, data: &DataDir) -> Result<()> {
     }
     ensure!(
         options.audit.is_none() && options.given == TlsFiles::default(),
-        "--audit, --tls-cert and --client-ca require authentication, which is disabled: enable it \
-         with `dfs-server secure --data {}`",
-        data.path().display()
+        "--audit, --tls-cert and --client-ca require authentication, which is disabled: use \
+         --secure instead of --no-authentication"
     );
     let is_local = options.http.is_none_or(|address| address.ip().is_loopback());
     ensure!(is_local, "remote HTTP requires authentication");

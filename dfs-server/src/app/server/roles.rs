@@ -7,7 +7,7 @@ use super::{DRAIN, Signals, address, advertise, announce, ballast};
 use crate::api::grpc::{ClusterState, StoreService};
 use crate::api::http;
 use crate::app::cli::{Options, Role};
-use crate::auth::{Acceptor, Audit, Authenticator, Security, StoreIdentity};
+use crate::auth::{Acceptor, Audit, Authenticator, Security, StoreIdentity, requirement};
 use crate::clock::SystemClock;
 use crate::cluster::{Cluster, Replicas};
 use crate::metrics;
@@ -67,6 +67,7 @@ pub async fn run_store(
     tasks: &Tasks,
 ) -> Result<()> {
     anyhow::ensure!(!address(options).is_empty(), "a file store must listen on HOST:PORT");
+    requirement::check_store(data, options.authentication)?;
     let ports = Ports::reserve(options)?;
     let leaders = match &options.cluster.oracle {
         Some(cluster) => LeaderDiscovery::Asked(LeaderLookup::new(cluster)),

@@ -71,7 +71,7 @@ impl UserRevocation {
 }
 
 impl Members {
-    pub(super) fn is_user_revoked(&self, user: &str) -> Result<bool> {
+    pub(in crate::auth) fn is_user_revoked(&self, user: &str) -> Result<bool> {
         Ok(self.find(&revocation_name(&canonical(user)))?.is_some_and(|record| record.revoked))
     }
 

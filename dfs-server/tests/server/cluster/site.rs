@@ -57,6 +57,8 @@ impl Server {
             .arg("--data")
             .arg(&self.data_dir)
             .args(["--listen", &self.address])
+            // The tests use plain TCP, and state their users. A secured directory ignores this.
+            .arg("--no-authentication")
             .args(&self.args)
             .envs(self.timers.map(|timers| ("DFS_TEST_TIMERS", timers)))
             .stdout(Stdio::null())

@@ -56,6 +56,8 @@ impl Process {
     ) -> (Process, Running) {
         let free = dfs_fixtures::free_address();
         command.arg("--data").arg(dir).args(["--log", "warn"]).args(args);
+        // The tests use plain TCP, and state their users. A secured directory ignores this.
+        command.arg("--no-authentication");
         command.args(["--listen", &free.to_string()]);
         let child = command.stdout(Stdio::null()).spawn().unwrap();
         (Process(child), Running::at(format!("http://{free}")))

@@ -65,6 +65,8 @@ impl Cluster {
         let log = File::options().append(true).create(true).open(self.dir.join("server.log"))?;
         let mut command = Command::new(self.bin.join("dfs-server"));
         command.arg("--data").arg(self.data()).args(["--listen", &self.address.to_string()]);
+        // The clients connect through a relay, and have no login.
+        command.env("DFS_NO_AUTHENTICATION", "1");
         command.args(&self.options).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
         let mut child = command.spawn()?;
         std::fs::write(self.dir.join("server.pid"), format!("{}\n", child.id()))?;

@@ -1,0 +1,148 @@
+//! How a client reaches a server of its own machine without a login.
+//!
+//! The server announces a Unix socket, on which the kernel names the client's user. The
+//! announcement is on an abstract socket that is named after the server's TCP address. The user of
+//! a loopback connection would prove nothing: a proxy that runs as root forwards for anybody.
+
+use crate::{Identities, Identity, IdentityDir};
+use std::ffi::OsStr;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+
+/// Longest wait for an announcement.
+const WAIT: Duration = Duration::from_secs(10);
+/// Longest announcement in bytes: three paths.
+const ANNOUNCEMENT_MAX: u64 = 3 * 4096;
+/// The state of a listening socket in `/proc/net/tcp`.
+const LISTENING: &str = "0A";
+
+/// A server with authentication on the caller's machine.
+#[derive(Debug, PartialEq)]
+pub struct LocalServer {
+    /// The user that it runs as.
+    uid: u32,
+    /// The directory of the identity of the data directory's owner.
+    identity: PathBuf,
+    /// The abstract name of its socket for calls, with the leading NUL, if it has one.
+    socket: Option<String>,
+}
+
+impl LocalServer {
+    /// The server at the other end of `stream`, if it runs on this host and has authentication.
+    /// Fails if the server does not finish its announcement.
+    pub async fn behind(stream: &TcpStream) -> io::Result<Option<LocalServer>> {
+        let (server, own) = (stream.peer_addr()?, stream.local_addr()?);
+        let ip = server.ip().to_canonical();
+        if !ip.is_loopback() && server.ip() != own.ip() {
+            return Ok(None);
+        }
+        // Only the IPv6 wildcard accepts connections of both families.
+        let wildcard = ip.is_ipv4().then_some(Ipv4Addr::UNSPECIFIED.into());
+        for ip in [Some(ip), wildcard, Some(Ipv6Addr::UNSPECIFIED.into())].into_iter().flatten() {
+            let name = socket_name(SocketAddr::new(ip, server.port()));
+            let Ok(socket) = UnixStream::connect(name).await else { continue };
+            let uid = socket.peer_cred()?.uid();
+            if is_trusted(uid, server.port()) {
+                let (mut socket, mut announcement) = (socket.take(ANNOUNCEMENT_MAX), Vec::new());
+                timeout(WAIT, socket.read_to_end(&mut announcement)).await??;
+                return Ok(LocalServer::parse(&announcement, uid, Identities::selected()));
+            }
+        }
+        Ok(None)
+    }
+
+    fn parse(announcement: &[u8], uid: u32, selected: Option<PathBuf>) -> Option<LocalServer> {
+        let mut fields = announcement.split(|byte| *byte == 0).map(OsStr::from_bytes);
+        let (identity, of_server) = (fields.next()?.into(), fields.next()?);
+        let socket = fields.next().map(|name| format!("\0{}", name.display()));
+        // A caller that selects other identities than the server's environment is a separate client.
+        let is_separate = selected.is_some_and(|own| own != Path::new(of_server));
+        (!is_separate).then_some(LocalServer { uid, identity, socket })
+    }
+
+    /// Whether the caller is root or the server's user.
+    pub fn is_owned(&self) -> bool {
+        [0, self.uid].contains(&rustix::process::geteuid().as_raw())
+    }
+
+    /// Connects to the server's socket for calls; `None` if it has none.
+    pub async fn connect(&self) -> io::Result<Option<UnixStream>> {
+        let Some(name) = &self.socket else { return Ok(None) };
+        let stream = UnixStream::connect(name).await?;
+        // Any user can take the name once the server has ended.
+        match stream.peer_cred()?.uid() == self.uid {
+            true => Ok(Some(stream)),
+            false => Err(io::ErrorKind::ConnectionRefused.into()),
+        }
+    }
+
+    /// The identity of the data directory's owner, if the caller can read it.
+    pub fn owner_identity(self) -> Option<Identity> {
+        self.identity.metadata().ok().filter(|found| found.uid() == self.uid)?;
+        IdentityDir::new(self.identity).find().ok()?
+    }
+}
+
+/// The abstract socket with the announcement of the server that listens on `address`, with its
+/// leading NUL.
+pub fn socket_name(address: SocketAddr) -> String {
+    format!("\0dfs-server/{}/{}", address.ip().to_canonical(), address.port())
+}
+
+/// What the server writes to that socket, separated by NULs: the absolute path of the owner's
+/// identity, its own `$DFS_IDENTITIES`, and the abstract name of its socket for calls.
+pub fn announcement(identity: &Path, socket: &str) -> Vec<u8> {
+    let selected = Identities::selected().unwrap_or_default();
+    [identity.as_os_str().as_bytes(), selected.as_os_str().as_bytes(), socket.as_bytes()].join(&0)
+}
+
+/// Whether to accept an announcement from a process of `uid`. Any user can bind an abstract name,
+/// so one of another ordinary user counts only if that user also listens on the port.
+fn is_trusted(uid: u32, port: u16) -> bool {
+    if uid == 0 || uid == rustix::process::geteuid().as_raw() {
+        return true;
+    }
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
+    let users: Vec<u32> =
+        tables.iter().flatten().flat_map(|table| listeners(table, port)).collect();
+    !users.is_empty() && users.iter().all(|user| *user == uid)
+}
+
+/// The users that listen on a port, according to a table of proc_net(5).
+fn listeners(table: &str, port: u16) -> impl Iterator<Item = u32> {
+    table.lines().filter_map(move |line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let local = u16::from_str_radix(fields.get(1)?.rsplit_once(':')?.1, 16).ok()?;
+        (local == port && *fields.get(3)? == LISTENING).then(|| fields.get(7)?.parse().ok())?
+    })
+}
+
+#[test]
+fn announcement_applies_unless_the_caller_selects_other_identities() {
+    let parse = |text: &[u8], own: Option<&str>| LocalServer::parse(text, 7, own.map(Into::into));
+    let server = |socket: Option<&str>| {
+        Some(LocalServer { uid: 7, identity: "/d".into(), socket: socket.map(Into::into) })
+    };
+    assert_eq!(parse(b"/d\0/ids\0calls", None), server(Some("\0calls")));
+    assert_eq!(parse(b"/d\0/ids\0calls", Some("/ids")), server(Some("\0calls")));
+    assert_eq!(parse(b"/d\0", None), server(None));
+    assert_eq!(parse(b"/d\0\0calls", Some("/ids")), None);
+    assert_eq!(parse(b"", None), None);
+}
+
+#[test]
+fn listeners_are_found_by_port_and_state() {
+    let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid
+   0: 0100007F:1D10 00000000:0000 0A 00000000:00000000 00:00000000 00000000   998        0 1
+   1: 0100007F:1D10 0100007F:9000 01 00000000:00000000 00:00000000 00000000     7        0 2
+   2: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 3";
+    assert_eq!(listeners(table, 7440).collect::<Vec<_>>(), [998]);
+    assert_eq!(listeners(table, 7441).count(), 0);
+}

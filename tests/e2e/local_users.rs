@@ -1,0 +1,123 @@
+//! Default authentication, and the users of the server's machine, who need no login.
+
+use dfs_tests::relay::Relay;
+use dfs_tests::secured::administer;
+use dfs_tests::server::{Server, free_address};
+use dfs_tests::world::World;
+use dfs_tests::{programs, shell, world};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// `as UID COMMAND` runs a command as an ordinary user with the group 5000. `fails TEXT COMMAND`
+/// requires that a command fails with that text.
+const FUNCTIONS: &str = r#"
+    as() { id=$1; shift; HOME=$PWD/home$id setpriv --reuid $id --regid 5000 --clear-groups "$@"; }
+    fails() { text=$1; shift; if "$@" >out 2>&1; then return 1; fi; grep -qi -e "$text" out || { cat out; return 1; }; }
+"#;
+
+/// Runs a script in the test's directory, with programs that every user may run.
+fn sh(w: &World, address: &str, script: &str) -> String {
+    let programs = programs::ours("dfs").with_file_name("");
+    let setup = format!(
+        "chmod 755 .; mkdir -p bin; mountpoint -q bin || mount --bind {programs:?} bin
+         export PATH=$PWD/bin:/usr/bin:/bin DFS_SERVER={address} DFS_SERVER_WAIT=0"
+    );
+    w.left().mount(&w.dir().join("bin"));
+    shell::script(LIMIT, w.dir(), &format!("{FUNCTIONS}\n{setup}\n{script}"))
+}
+
+/// A default server with the private file `/diary` of the user 1.
+fn server_with_diary(w: &World) -> Server {
+    let server = w.server_builder().arg("--root-mode=1777").start();
+    sh(w, &server.source(), "echo secret | as 1 dfs put - /diary; as 1 dfs chmod 600 /diary");
+    server
+}
+
+#[test]
+fn local_user_acts_as_the_user_that_the_kernel_names() {
+    world::run(LIMIT, |w| {
+        let server = server_with_diary(w);
+        let script = "
+            as 1 dfs cat /diary; dfs cat /diary
+            fails 'permission denied' as 2 dfs cat /diary
+            fails 'permission denied' as 2 unshare --map-root-user dfs cat /diary
+            fails 'operators only' as 2 dfs clients
+            as 2 dfs health >/dev/null; as 2 unshare --map-root-user dfs mkdir /of-2
+            as 54321 dfs mkdir /without-account";
+        assert_eq!(sh(w, &server.source(), script), "secret\nsecret\n");
+        let mount = w.mount(&server, "a");
+        let owners = shell::script(LIMIT, mount.path(), "stat -c %u:%g of-2 without-account");
+        assert_eq!(owners, "2:2\n54321:5000\n");
+    });
+}
+
+#[test]
+fn tunnel_to_the_server_gets_nothing_although_root_runs_it() {
+    world::run(LIMIT, |w| {
+        let server = server_with_diary(w);
+        let tunnel = Relay::to(server.address()).address().to_string();
+        sh(w, &tunnel, "fails 'dfs login' dfs ls /; fails 'dfs login' as 1 dfs cat /diary");
+    });
+}
+
+#[test]
+fn announcement_of_a_user_who_does_not_listen_on_the_port_is_ignored() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().without_authentication().start();
+        let name = format!("dfs-server/{}/{}", server.address().ip(), server.address().port());
+        let address = SocketAddr::from_abstract_name(name).unwrap();
+        let user = dfs_tests::test_user::TestUser::new(2, 2, &[]);
+        // It never answers, so a client that trusted it would fail.
+        let _socket = user.does(|| UnixListener::bind_addr(&address).unwrap());
+        sh(w, &server.source(), "dfs ls /; as 1 dfs ls /");
+    });
+}
+
+#[test]
+fn revoked_user_loses_open_connections_and_returns_only_with_a_login() {
+    world::run(LIMIT, |w| {
+        let server = server_with_diary(w);
+        let script = "
+            mkfifo input; as 1 dfs put - /late <input & exec 3>input
+            head -c 5000000 /dev/zero >&3
+            dfs-server revoke --user daemon --data data
+            exec 3>&-; if wait $!; then exit 1; fi
+            fails 'user 1 was revoked' as 1 dfs cat /diary
+            as 2 dfs ls /";
+        assert_eq!(sh(w, &server.source(), script), "diary\n");
+        let line = administer(server.data(), "invite laptop --as daemon");
+        let login =
+            format!("install -d -o 1 home1; as 1 dfs login {line} >out; as 1 dfs cat /diary");
+        assert_eq!(sh(w, &server.source(), &login), "secret\n");
+    });
+}
+
+#[test]
+fn file_system_without_authentication_starts_only_after_a_choice() {
+    world::run(LIMIT, |w| {
+        let open = w.server_builder().arg("--no-authentication").start();
+        let tunnel = Relay::to(open.address()).address().to_string();
+        sh(w, &tunnel, "dfs mkdir /kept");
+        open.stop();
+        let refusals = format!(
+            "fails '--secure.*--no-authentication' dfs-server --data data --listen {0}
+             fails '--join.*--no-authentication' \\
+                 dfs-server --data store --listen {0} --role store --name-server {0}
+             test ! -e data/security",
+            free_address()
+        );
+        sh(w, &tunnel, &refusals);
+        let by_variable = w.server_builder().at(open.address()).without_authentication().start();
+        assert_eq!(sh(w, &tunnel, "dfs ls /"), "kept\n");
+        by_variable.stop();
+        for flag in ["--secure", "--no-authentication"] {
+            let server = w.server_builder().at(open.address()).arg(flag).start();
+            sh(w, &tunnel, "fails 'dfs login' dfs ls /");
+            assert_eq!(sh(w, &server.source(), "dfs ls /"), "kept\n");
+            server.stop();
+        }
+    });
+}
