@@ -43,7 +43,7 @@ def test_invitation_needs_a_choice_of_trust(site: Site, console: Console) -> Non
 
 def test_person_leaves_in_one_step(site: Site, console: Console) -> None:
     site.start()
-    for arguments in [("laptop", "--as=daemon"), ("host",)]:
+    for arguments in [("laptop", "--as=daemon"), ("host", "--host")]:
         site.run("dfs-server", "invite", *arguments, "--data", site.data)
     site.new_link("phone", "--as=daemon")
     site.new_link("colleague", "--as=bin")

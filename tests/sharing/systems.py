@@ -228,11 +228,11 @@ class DfsWithoutHistory(Dfs):
 
 
 class DfsSecure(Dfs):
-    """dfs with authentication and the default invitation, which squashes root."""
+    """dfs with authentication and the invitation of a host, which squashes root."""
 
     # Exists everywhere, and differs from `nobody`, which a squashed root becomes.
     user = "daemon"
-    invitation_flags: ClassVar[tuple[str, ...]] = ()
+    invitation_flags: ClassVar[tuple[str, ...]] = ("--host",)
 
     def start(self) -> None:
         """Start the server and log in."""

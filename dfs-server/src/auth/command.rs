@@ -57,8 +57,7 @@ enum Action {
     },
     Join(Invitation),
     Clients,
-    Token,
-    UserToken {
+    Token {
         name: Option<String>,
         rights: Rights,
         days: u32,
@@ -109,11 +108,7 @@ impl Command {
             }
             Action::Join(invitation) => join(&self.data, invitation),
             Action::Clients => listed(&self.access()?.members),
-            Action::Token => {
-                let directory = self.directory()?;
-                Ok(format!("{}{}\n", self.link(&directory)?, tokens::of_operator(&directory)?))
-            }
-            Action::UserToken { name, rights, days, history } => {
+            Action::Token { name, rights, days, history } => {
                 let directory = self.directory()?;
                 let link = self.link(&directory)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
@@ -196,7 +191,7 @@ impl Command {
         }
         let (Action::Invite { rights, .. }
         | Action::Expect { rights, .. }
-        | Action::UserToken { rights, .. }) = &self.act
+        | Action::Token { rights, .. }) = &self.act
         else {
             return None;
         };
@@ -311,7 +306,8 @@ fn secure(path: &Path) -> Result<String> {
         return Ok(format!("{} is secured already\n", path.display()));
     }
     Ok(format!(
-        "{0} now requires authentication; add a client with `dfs-server invite NAME --data {0}`\n",
+        "{0} now requires authentication; add a client with \
+         `dfs-server invite NAME --as USER --data {0}`\n",
         path.display()
     ))
 }
@@ -392,9 +388,9 @@ mod tests {
         assert_eq!(run(&["clients", "--data", data]).unwrap(), "");
         assert!(run(&["revoke", "a", "--data", data]).unwrap_err().contains("unknown member 'a'"));
         for (rights, why) in [
-            (["--admin", "--path=/d"], "cannot be combined with --path"),
-            (["--as", "no such"], "no user 'no such'"),
-            (["--path", "/a/../b"], "not a plain path"),
+            (["--root", "--admin", "--path=/d"], "cannot be combined with --path"),
+            (["--admin", "--as", "no such"], "no user 'no such'"),
+            (["--host", "--path", "/a/../b"], "not a plain path"),
         ] {
             let response =
                 run(&[&["invite", "b", "--data", data][..], &rights].concat()).unwrap_err();
@@ -407,7 +403,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path().to_str().unwrap();
         run(&["secure", "--data", data]).unwrap();
-        run(&["invite", "a", "--path", "/a\x1b[31m\nb", "--data", data]).unwrap();
+        run(&["invite", "a", "--host", "--path", "/a\x1b[31m\nb", "--data", data]).unwrap();
         assert!(run(&["clients", "--data", data]).unwrap().contains(r"only /a\033[31m\nb "));
     }
 
@@ -416,7 +412,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path().to_str().unwrap();
         run(&["secure", "--data", data]).unwrap();
-        run(&["invite", "a", "--data", data]).unwrap();
+        run(&["invite", "a", "--host", "--data", data]).unwrap();
         let file = temp.path().join("security/members/a");
         let record: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
         let mut suspended = record.clone();
@@ -432,7 +428,7 @@ mod tests {
     fn invitation_needs_authentication_to_be_enabled() {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path().to_str().unwrap();
-        assert!(run(&["invite", "a", "--data", data]).unwrap_err().contains("is not secured"));
+        assert!(run(&["invite", "a", "--host", "--data", data]).unwrap_err().contains("is not secured"));
     }
 
     #[test]
@@ -440,6 +436,11 @@ mod tests {
         for (args, wanted) in [
             (&["invite", "--data", "/d"][..], "not provided: <NAME>"),
             (&["invite", "a", "--as", "b", "--host", "--data", "/d"], "choose one"),
+            (&["invite", "a", "--data", "/d"], "needs a kind: --as USER"),
+            (&["invite", "a", "--admin", "--data", "/d"], "needs a kind"),
+            (&["invite", "a", "--path=/a", "--read-only", "--data", "/d"], "needs a kind"),
+            (&["invite", "a@ONE", "--certified", "--data", "/d"], "needs a kind"),
+            (&["token", "--data", "/d"], "add --as USER or --admin"),
             (&["invite", "a", "--days", "0", "--data", "/d"], "not '0'"),
             (&["invite", "a", "--as", "", "--data", "/d"], "--as is empty"),
             (&["invite", "a", "--certified", "--path=", "--data", "/d"], "--path is empty"),

@@ -211,9 +211,22 @@ impl Security {
         &self.audit
     }
 
-    /// Creates an invitation that is valid for `days`, on behalf of the administrator `by`.
-    pub fn invite(&self, by: &str, name: &str, rights: Rights, days: u32) -> Result<Invitation> {
+    /// Creates an invitation that is valid for `days`, on behalf of the administrator `by`. Fails
+    /// with `Invalid` if neither `rights` nor `is_host` give it a kind.
+    pub fn invite(
+        &self,
+        by: &str,
+        name: &str,
+        rights: Rights,
+        is_host: bool,
+        days: u32,
+    ) -> Result<Invitation> {
         let invited = match self.address.as_str() {
+            _ if !has_kind(&rights, is_host) || is_host && !rights.user.is_empty() => {
+                let text = "an invitation needs one kind: 'user' for one person's machine, 'host' \
+                            or 'root' for a machine that may act as any user, or 'store'";
+                Err(FsError::new(Code::Invalid, text))
+            }
             "" => Err(FsError::new(
                 Code::Invalid,
                 "the server has no address that clients can reach: use --listen HOST:PORT",
@@ -342,6 +355,12 @@ fn path_of(rights: &Rights) -> Result<Vec<Name>> {
 fn missing_path(path: &[u8]) -> String {
     let path = escape(path);
     format!("the directory '{path}' does not exist; access is refused until it is created")
+}
+
+/// Whether an invitation says what its member is. Empty rights are those of a host, which may act
+/// as any user, so the administrator must have asked for one with `is_host`.
+pub(crate) fn has_kind(rights: &Rights, is_host: bool) -> bool {
+    is_host || rights.root || rights.store || !rights.user.is_empty()
 }
 
 /// Rejects invalid or contradictory permissions.

@@ -357,7 +357,7 @@ impl Peer {
         }
         match is_admins && !FOR_ALL.contains(&path) && !self.is_admin() {
             true => {
-                let text = "for operators only: `dfs-server invite NAME --admin`";
+                let text = "for operators only: `dfs-server invite NAME --as USER --admin`";
                 Err(FsError::new(Code::NotPermitted, text))
             }
             false => Ok(()),

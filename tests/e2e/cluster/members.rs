@@ -46,7 +46,7 @@ fn standby_name_server_knows_the_members_that_the_leader_admitted() {
         assert_revoked(w, "lost", &first);
         let record = |server: &Server| fs::read(server.data().join("security/members/kept")).ok();
         wait::until_true(STEP, "the copy is current", || record(&second) == record(&first));
-        for line in ["token", "token --admin", "invite ann --as root --home /ann"] {
+        for line in ["token --as root", "token --admin", "invite ann --as root --home /ann"] {
             let mut command = Command::new(programs::ours("dfs-server"));
             command.args(line.split(' ')).arg("--data").arg(second.data());
             let output = shell::describe(&shell::output_within(STEP, command));

@@ -33,7 +33,7 @@ fn invited(w: &World) -> (Server, Mount, Mount) {
     administer(&w.dir().join("data"), "secure");
     let server = w.server_builder().arg("--root-mode=777").start();
     let [a, b] = ["a", "b"].map(|name| {
-        let code = administer(server.data(), &format!("invite {name}"));
+        let code = administer(server.data(), &format!("invite {name} --host"));
         w.mount_builder(&server, name).option(format!("invite={code}")).start()
     });
     (server, a, b)

@@ -155,7 +155,7 @@ fn recovers_a_file_as_its_writer(is_secured: bool) {
         let flag = if is_secured { "--secure" } else { "--root-squash" };
         let builder = w.server_builder().short_session().arg(flag);
         let server = builder.arg(format!("--root-owner={ALICE}:{STAFF}")).start();
-        let invite = |name| administer(server.data(), &format!("invite {name}"));
+        let invite = |name| administer(server.data(), &format!("invite {name} --host"));
         let [mut a, b] = ["a", "b"].map(|name| {
             let option = if is_secured { format!("invite={}", invite(name)) } else { "rw".into() };
             w.mount_builder(&server, name).option(option).start()

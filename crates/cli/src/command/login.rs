@@ -54,7 +54,7 @@ pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
         return known(server, &name.map_err(|error| Failure::line(error.message))?);
     };
     let broken = |error: FsError| {
-        let hint = "copy the whole line that `dfs-server invite NAME` printed";
+        let hint = "copy the whole line that `dfs-server invite` printed";
         Failure::line(error.message).hint(hint)
     };
     let invitation: Invitation = line.parse().map_err(broken)?;
@@ -69,7 +69,7 @@ pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
             Code::Unavailable => {
                 failure.hint("is dfs-server running there, and can it be reached?")
             }
-            Code::NotPermitted => failure.hint("`dfs-server invite NAME` creates a new invitation"),
+            Code::NotPermitted => failure.hint("`dfs-server invite` creates a new invitation"),
             _ => failure,
         }
     })?;

@@ -227,7 +227,7 @@ fn login_with_a_path_shows_that_directory_only() {
 fn failed_login_reports_the_cause_in_one_line() {
     let (server, other) = (SecuredServer::new(), SecuredServer::new());
     let user = server.user("alice");
-    let line = server.invite("alice");
+    let line = server.invite("alice --host");
     let free = dfs_fixtures::free_address().to_string();
     for (line, why) in [
         (line[..line.len() - 1].to_owned(), "some characters are missing or changed"),

@@ -52,7 +52,7 @@ fn curl_acts_as_the_user_of_its_ticket() {
     assert!(curl("daemon", &[], "/v1/auth/members").ends_with(" 403"));
     assert!(curl("stranger", &[], "/v1/list/").ends_with(" 401"));
     assert!(curl("nobody", &[], "/v1/list/").ends_with(" 401"));
-    site.administer("invite daemon@ONE.TEST --certified --admin");
+    site.administer("invite daemon@ONE.TEST --certified --as daemon --admin");
     assert!(curl("daemon", &[], "/v1/auth/members").contains("daemon@ONE.TEST"));
 }
 

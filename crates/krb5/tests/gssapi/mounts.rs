@@ -107,7 +107,7 @@ fn mount_acts_as_ticket_user_and_continues_after_renewal() {
     assert!(site.refuses("root", "ls own/bin"));
     until("the ticket has expired", || site.administer("clients").contains("ended"));
     // The server rechecks connections when the member list changes, and otherwise every minute.
-    site.administer("invite news");
+    site.administer("invite news --host");
     site.kdc.kinit("daemon", LONG, &site.kdc.path("ccache"));
     until("the new ticket is presented", || !site.administer("clients").contains("ended"));
     until("access is restored", || {

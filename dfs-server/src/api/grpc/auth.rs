@@ -160,13 +160,13 @@ impl Auth for Services {
 
     async fn invite(&self, req: Request<InviteReq>) -> Answer<InviteRep> {
         self.answer("invite", NOBODY, async {
-            let (InviteReq { name, rights, days }, peer) = (req.into_inner(), self.peer.clone());
-            let rights = rights.unwrap_or_default();
+            let InviteReq { name, rights, days, host } = req.into_inner();
+            let (rights, peer) = (rights.unwrap_or_default(), self.peer.clone());
             let invite = move |security: &Security| {
                 if let Some(warning) = security.path_warning(&rights) {
                     tracing::warn!(member = name, "{warning}");
                 }
-                security.invite(peer.name(), &name, rights, days)
+                security.invite(peer.name(), &name, rights, host, days)
             };
             let invited = self.ask(invite).await;
             Ok(InviteRep { fail: None, line: invited?.to_string() })

@@ -123,7 +123,7 @@ fn authorize_route(caller: &HttpUser, method: &Method, path: &str) -> dfs_core::
     let why = match is_for_operators(path) {
         true if !caller.admin => {
             "for operators only: `dfs-server token NAME --admin`, or for a ticket \
-             `dfs-server invite NAME --certified --admin`"
+             `dfs-server invite NAME --certified --as USER --admin`"
         }
         true if caller.who.reach.read_only && !method.is_safe() => "this operator is read-only",
         _ => return Ok(()),

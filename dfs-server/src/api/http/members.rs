@@ -41,7 +41,7 @@ pub async fn add(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
         asked.as_object().ok_or_else(|| HttpError::invalid("the body must be an object"))?;
     let mut all = json::rights(&Rights::default());
     (all["name"], all["days"], all["token"]) = ("".into(), 0.into(), false.into());
-    all["history"] = false.into();
+    (all["history"], all["host"]) = (false.into(), false.into());
     for (key, value) in asked {
         match all.get_mut(key) {
             // It would mean "no restriction".
@@ -64,7 +64,10 @@ pub async fn add(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
     let flag = |key: &str| {
         all[key].as_bool().ok_or_else(|| HttpError::invalid(format!("{key} must be a boolean")))
     };
-    let (is_token, history) = (flag("token")?, flag("history")?);
+    let (is_token, history, is_host) = (flag("token")?, flag("history")?, flag("host")?);
+    if is_host && is_token {
+        return Err(HttpError::invalid("a token acts as one user, and excludes 'host'"));
+    }
     if history && !is_token {
         return Err(HttpError::invalid(
             "'history' needs 'token': an invitation always includes it",
@@ -75,7 +78,8 @@ pub async fn add(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
         let mut reply = if is_token {
             json!({ "token": security.create_link(&by, &name, rights.clone(), days, history)? })
         } else {
-            json!({ "invitation": security.invite(&by, &name, rights.clone(), days)?.to_string() })
+            let invitation = security.invite(&by, &name, rights.clone(), is_host, days)?;
+            json!({ "invitation": invitation.to_string() })
         };
         if let Some(warning) = security.path_warning(&rights) {
             reply["warning"] = warning.into();

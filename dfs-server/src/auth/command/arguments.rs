@@ -1,6 +1,7 @@
 //! The syntax and the help text of the commands that manage authentication.
 
 use super::{Action, Command};
+use crate::auth::has_kind;
 use clap::{Arg, Args, FromArgMatches, Subcommand};
 use dfs_core::FsError;
 use dfs_proto::v1::Rights;
@@ -10,12 +11,16 @@ use std::path::PathBuf;
 /// The data directory of the Debian package.
 const DEFAULT_DATA: &str = "/var/lib/dfs";
 
+/// There is no default, because a host reaches the files of all users.
+const KINDS: &str = "An invitation needs a kind: --as, --host, --root, --store or --name-server.";
+
 /// A command as it was typed.
 #[derive(Subcommand)]
 pub enum Syntax {
     /// Enable TLS and authentication
     Secure(Data),
     /// Print a single-use invitation for `dfs login`
+    #[command(after_help = KINDS)]
     Invite(Invite),
     /// Join a cluster as a file store or name server, with an invitation
     Join {
@@ -99,10 +104,10 @@ pub struct Invite {
     /// With --as: also create this private directory for the user, on the running server
     #[arg(long, value_name = "/DIR", requires = "user", conflicts_with = "certified")]
     home: Option<String>,
-    /// The client is a host that acts on behalf of its users, with root squashed (default)
+    /// The client is a host that you administer: it may act as any user except root
     #[arg(long)]
     host: bool,
-    /// With --host: do not squash root
+    /// Like --host, and it may also act as root
     #[arg(long)]
     root: bool,
     /// Allow administrative commands
@@ -184,6 +189,10 @@ impl Invite {
             _ if !rights.user.is_empty() && (host || root) => {
                 "--as is for a user, --host and --root are for a machine: choose one"
             }
+            _ if !has_kind(&rights, host) => {
+                "an invitation needs a kind: --as USER for one person's machine, --host or --root \
+                 for a machine that may act as any user, --store or --name-server for a server"
+            }
             true if days > 0 || address.is_some() => {
                 "--days and --address apply to an invitation, which --certified does not create"
             }
@@ -206,13 +215,10 @@ fn token(
     if admin && rights.user.is_empty() {
         rights.user = "root".into();
     }
-    if !rights.user.is_empty() {
-        return Ok(Action::UserToken { name, rights, days, history });
+    if rights.user.is_empty() {
+        return Err("a token needs a kind: add --as USER or --admin".into());
     }
-    match name.is_some() || days > 0 || history || rights != Rights::default() {
-        true => Err("only a new token has a name or limits: add --as USER or --admin".into()),
-        false => Ok(Action::Token),
-    }
+    Ok(Action::Token { name, rights, days, history })
 }
 
 /// An empty value, as from an unset variable, would mean "no restriction".

@@ -377,7 +377,8 @@ impl Members {
         // Revoking an invitation frees its name.
         match found.clone().filter(|member| !member.revoked || member.is_external()) {
             None if self.is_user_revoked(user)? => refused(
-                "belongs to a revoked user: `dfs-server invite NAME --certified` restores access",
+                "belongs to a revoked user: `dfs-server invite NAME --certified --as USER` \
+                 restores access",
             ),
             None if is_name(name) => {
                 let rights = Rights { user: user.into(), ..Rights::default() };
@@ -386,7 +387,7 @@ impl Members {
             }
             None => refused("is not a valid member name"),
             Some(member) if member.revoked => {
-                refused("was revoked: `dfs-server invite NAME --certified` restores access")
+                refused("was revoked: `dfs-server invite NAME --certified --as USER` restores access")
             }
             Some(member) if !member.is_external() => {
                 refused("was invited and must use the certificate from that invitation")

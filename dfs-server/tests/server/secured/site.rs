@@ -121,9 +121,10 @@ impl Site {
         administer(&["revoke", name, "--data", &self.data]);
     }
 
-    /// The link to the page.
+    /// The link to the console with the operator's token.
     pub fn link(&self) -> String {
-        administer(&["token", "--data", &self.data]).trim().to_owned()
+        let read = |name| std::fs::read_to_string(format!("{}/security/{name}", self.data));
+        format!("{}/?token={}", read("page").unwrap(), read("token").unwrap())
     }
 
     /// Runs `dfs-server` on its data directory.

@@ -12,7 +12,10 @@ struct Bearer(String, String);
 impl Bearer {
     fn of(site: &Site, args: &[&str]) -> Bearer {
         let output = site.command(&[&["token"], args].concat());
-        let link = String::from_utf8(output.stdout).unwrap();
+        Bearer::of_link(&String::from_utf8(output.stdout).unwrap())
+    }
+
+    fn of_link(link: &str) -> Bearer {
         let (page, token) = link.trim().split_once("/?token=").unwrap();
         Bearer(page.trim_start_matches("http://").into(), token.into())
     }
@@ -76,7 +79,7 @@ fn invitation_refuses_empty_values_and_warns_about_a_missing_path() {
         let root = Bearer::of(&site, &["--as", "root"]);
         assert_eq!(root.status("POST /v1/directories/there", "").await, 201);
         let warning = |path| {
-            let output = site.command(&["invite", "a", "--path", path]);
+            let output = site.command(&["invite", "a", "--host", "--path", path]);
             assert!(output.status.success() && output.stdout.starts_with(b"dfs-invite:"));
             String::from_utf8(output.stderr).unwrap()
         };
@@ -84,12 +87,18 @@ fn invitation_refuses_empty_values_and_warns_about_a_missing_path() {
         assert!(warning("/typo").contains("warning: the directory '/typo' does not exist"));
         assert_eq!(site.command(&["invite", "b", "--as", ""]).status.code(), Some(2));
 
-        let operator = Bearer::of(&site, &[]);
-        for body in [r#"{"name": "b", "user": ""}"#, r#"{"name": "b", "path": ""}"#] {
+        let operator = Bearer::of_link(&site.link());
+        for body in [
+            r#"{"name": "b", "user": ""}"#,
+            r#"{"name": "b", "host": true, "path": ""}"#,
+            r#"{"name": "b"}"#,
+            r#"{"name": "b", "admin": true, "host": false}"#,
+            r#"{"name": "b", "host": true, "user": "daemon"}"#,
+        ] {
             assert_eq!(operator.status("POST /v1/auth/members", body).await, 400, "{body}");
         }
         let invited =
-            operator.ask("POST /v1/auth/members", r#"{"name": "b", "path": "/typo"}"#).await;
+            operator.ask("POST /v1/auth/members", r#"{"name": "b", "host": true, "path": "/typo"}"#).await;
         assert!(invited.contains("dfs-invite:") && invited.contains("does not exist"), "{invited}");
     });
 }
@@ -116,7 +125,7 @@ fn link_of_an_administrator_writes_files_and_administers_until_it_is_revoked() {
         let admin = Bearer::of(&site, &["console", "--admin"]);
         assert_eq!(admin.status("PUT /v1/files/first", "text").await, 201);
         assert_eq!(admin.status("GET /v1/auth/members", "").await, 200);
-        assert_eq!(Bearer::of(&site, &[]).status("PUT /v1/files/other", "text").await, 403);
+        assert_eq!(Bearer::of_link(&site.link()).status("PUT /v1/files/other", "text").await, 403);
         site.revoke("console");
         assert_eq!(admin.status("GET /v1/auth/members", "").await, 401);
     });

@@ -91,7 +91,7 @@ fn revocation_names_the_remaining_access_and_a_user_leaves_in_one_step() {
         for (name, user) in [("laptop", "daemon"), ("old", "1"), ("spare", "daemon")] {
             site.invite(name, &["--as", user]);
         }
-        site.invite("ws", &[]);
+        site.invite("ws", &["--host"]);
         let reply = operator.expect(200, "DELETE /v1/auth/members/laptop", "").await.json();
         assert_eq!(reply["remaining"], json!(["old", "spare", "tablet"]));
         let warning = String::from_utf8(site.command(&["revoke", "old"]).stderr).unwrap();

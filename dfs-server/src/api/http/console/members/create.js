@@ -76,7 +76,7 @@ export function inviteMachine() {
     submit: "Invite",
     action: async () => {
       const rights = { root: trusted.checked && withRoot.checked, admin: admin.checked };
-      const body = { ...form.read(), ...rights };
+      const body = { ...form.read(), ...rights, host: trusted.checked };
       const { invitation, warning } = await send("POST", "auth/members", body);
       const actsAs = body.user ? `the user ${printable(body.user)}` : "any user";
       const instruction = `Run this command on the machine, which then acts as ${actsAs}. It works once.`;
