@@ -2,7 +2,7 @@
 
 use crate::Format;
 use crate::repeats::Repeats;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -78,9 +78,11 @@ fn open(path: &Path) -> io::Result<File> {
     if std::fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() >= ROTATE_BYTES) {
         let mut aside = path.as_os_str().to_owned();
         aside.push(".1");
+        // Opening it corrects its mode.
+        let _ = dfs_private::open_log(path);
         std::fs::rename(path, aside)?;
     }
-    OpenOptions::new().create(true).append(true).open(path)
+    dfs_private::open_log(path)
 }
 
 impl Sink {

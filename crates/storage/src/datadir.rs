@@ -20,6 +20,7 @@
 //! `format` is written last, so a directory without it was never in use. A newer format is refused,
 //! as is a new directory with foreign files.
 
+mod private;
 mod unfinished;
 
 use crate::disk::{self, Space};
@@ -51,6 +52,7 @@ pub const NEW: &str = ".new";
 const FORMAT_TEMP: &str = "format.new";
 /// The file of the metadata store.
 pub const META: &str = "meta.db";
+const COPIES: &str = "copies.db";
 const DELEGATIONS: &str = "delegations";
 /// The directory of the file store.
 pub const OBJECTS: &str = "objects";
@@ -73,7 +75,7 @@ pub struct DataDir {
 
 impl DataDir {
     /// Locks the directory at `path`, creating it and its layout if missing (its parent must
-    /// exist). Error messages name the directory.
+    /// exist), and makes the server's files in it private. Error messages name the directory.
     ///
     /// Fails with `Busy` (in use by another process), `NotFound` (no parent), `NotDirectory`,
     /// `AccessDenied`, `ReadOnly`, `NoSpace` (less than [`FREE_MIN`]), `NotSupported` (a newer
@@ -94,6 +96,7 @@ impl DataDir {
         if !has_format(path)? {
             create_layout(path)?;
         }
+        private::restrict(path);
         if path.join(BACKUP).is_dir() {
             // A backup omits empty directories.
             create_objects(path)?;
@@ -181,7 +184,7 @@ impl DataDir {
 
     /// The file of the replica index.
     pub fn copies(&self) -> PathBuf {
-        self.path.join("copies.db")
+        self.path.join(COPIES)
     }
 
     /// The file of the inventory of the bucket.
@@ -425,18 +428,20 @@ fn create_layout(path: &Path) -> Result<()> {
     replace(path, FORMAT_FILE, format().as_bytes())
 }
 
-/// Writes a file atomically and durably. One that root writes belongs to the directory's owner, who
-/// runs the server and could not read it under every umask.
+/// Writes a private file atomically and durably. One that root writes belongs to the user of the
+/// server, who owns the directory or at least its lock.
 #[doc(hidden)]
 pub fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let temp = path.join(format!("{name}{NEW}"));
     // There is normally none. A link in its place must not be followed.
     let _ = fs::remove_file(&temp);
-    File::create_new(&temp)
+    let created = dfs_private::options().write(true).create_new(true).open(&temp);
+    created
         .and_then(|mut file| {
-            let (made, directory) = (file.metadata()?, fs::metadata(path)?);
-            if made.uid() == 0 && directory.uid() != 0 {
-                std::os::unix::fs::fchown(&file, Some(directory.uid()), Some(directory.gid()))?;
+            let owners = [fs::metadata(path), fs::symlink_metadata(path.join(LOCK))];
+            let user = owners.into_iter().flatten().find(|it| it.uid() != 0);
+            if let Some(user) = user.filter(|_| disk::own_user() == 0) {
+                std::os::unix::fs::fchown(&file, Some(user.uid()), Some(user.gid()))?;
             }
             file.write_all(bytes)?;
             file.sync_all()

@@ -40,7 +40,7 @@ impl CacheLock {
         let fail = |e: std::io::Error| {
             Failure::system(format!("cannot lock cache directory: {}: {e}", path.display()))
         };
-        let mut options = OpenOptions::new();
+        let mut options = dfs_private::options();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(&path).map_err(fail)?;
         let hopeless = || holder::is_serving(&holder::read(&file));

@@ -44,7 +44,7 @@ impl Audit {
 
     /// Opened for each event, so that the file can be rotated without signalling the server.
     fn file(&self) -> io::Result<File> {
-        OpenOptions::new().append(true).create(true).mode(0o600).open(&self.0)
+        dfs_private::open_log(&self.0)
     }
 
     /// Records `event` on success, or a refusal with its reason.

@@ -428,7 +428,9 @@ mod tests {
     fn invitation_needs_authentication_to_be_enabled() {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path().to_str().unwrap();
-        assert!(run(&["invite", "a", "--host", "--data", data]).unwrap_err().contains("is not secured"));
+        assert!(
+            run(&["invite", "a", "--host", "--data", data]).unwrap_err().contains("is not secured")
+        );
     }
 
     #[test]

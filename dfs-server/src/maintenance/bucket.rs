@@ -205,6 +205,7 @@ impl Reader {
         packs: Option<&Path>,
     ) -> Result<(SqliteStore, Option<&'static str>)> {
         let (mut segments, loss) = self.catalog.segments(&self.generation);
+        dfs_private::prepare_database(path);
         self.generation.download_with(&self.volume, path, packs).await.map_err(replaced)?;
         let store = SqliteStore::open(path)?;
         let commit = |rows: &Batch| {
@@ -273,7 +274,7 @@ impl Reader {
     /// The objects in the bucket, with their cache and inventory in `dir`.
     fn objects(&self, dir: &Path) -> Result<BucketObjects> {
         let path = dir.join(datadir::OBJECTS);
-        fs::create_dir_all(&path).map_err(cannot("create", &path))?;
+        super::restore::make_dir(&path).map_err(cannot("create", &path))?;
         let (local, _) =
             ObjectStore::open(&path, Options { durability: Durability::Relaxed, reserve: 0 })?;
         let objects = BucketObjects::open(

@@ -18,9 +18,9 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::{self as layout, METADATA, Manifest, OBJECTS, SECURITY};
 use dfs_proto::object_file::FOOTER;
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
 use std::path::Path;
 
 /// The objects that a restore has left out, each with one of [`Health::FAULTS`].
@@ -329,10 +329,9 @@ fn copy_files(from: &Path, to: &Path) -> Result<Faults> {
     dirs.iter().try_for_each(|dir| disk::sync_directory(dir)).map(|()| faults)
 }
 
-/// The copy is writable even if the backup was made read-only.
+/// The copy is private and writable from the start, whatever mode the original has.
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    fs::copy(from, to)?;
-    fs::set_permissions(to, Permissions::from_mode(0o600))
+    io::copy(&mut File::open(from)?, &mut dfs_private::create(to)?).map(drop)
 }
 
 fn names_in(dir: &Path) -> Result<Vec<String>> {

@@ -73,6 +73,7 @@ impl ReplicaIndex {
     /// Opens the index at `path`, creating it if missing.
     pub fn open(path: &Path) -> Result<ReplicaIndex> {
         let open = || {
+            dfs_private::prepare_database(path);
             let table = Connection::open(path).map_err(failed)?;
             for statements in [SCHEMA, watermark::SCHEMA, TOTALS] {
                 table.execute_batch(statements).map_err(failed)?;

@@ -75,6 +75,9 @@ impl Directory {
         let busy =
             || Failure::new(text::shown(root), "a server or another backup uses this directory");
         let lock = try_lock(root)?.ok_or_else(busy)?;
+        if let Err(error) = dfs_private::restrict_entries(root, is_own) {
+            eprintln!("dfs: warning: {error}");
+        }
         // The staged files of an interrupted run.
         for name in names_in(&staging)?.iter().filter(|name| is_staged(name)) {
             fs::remove_file(staging.join(name)).at_path(&staging)?;
@@ -215,10 +218,16 @@ impl Directory {
     }
 }
 
+/// Whether an entry of the directory is a part of the backup.
+fn is_own(name: &str) -> bool {
+    let is_previous = name.strip_prefix("previous-").is_some_and(|n| n.parse::<u64>().is_ok());
+    let names = [BACKUP, FORMAT, GENERATIONS, LOCK, METADATA, OBJECTS, PARTIAL, SECURITY];
+    is_previous || names.contains(&name)
+}
+
 /// Staged files have numbers as names, to which SQLite adds suffixes.
 fn is_staged(name: &str) -> bool {
-    let number = ["-wal", "-shm", "-journal"].iter().find_map(|suffix| name.strip_suffix(suffix));
-    number.unwrap_or(name).parse::<u64>().is_ok()
+    dfs_private::database_of(name).parse::<u64>().is_ok()
 }
 
 /// A subdirectory named `backup` is not enough: many directories have one.

@@ -29,6 +29,20 @@ use std::time::{Duration, Instant};
 
 /// The subdirectories that always exist.
 const DIRECTORIES: [&str; 5] = ["data", "fresh", "unsaved", "mapped", "recovered"];
+/// The other entries of a client or its daemon, of any release.
+const OTHER_ENTRIES: [&str; 11] = [
+    "deferred",
+    "index.db",
+    "lock",
+    "log",
+    "operations",
+    "overwritten",
+    "pins",
+    "slots",
+    "small",
+    "uuid",
+    dfs_core::holder::FILE,
+];
 /// Number of subdirectories of `data`.
 pub const DATA_DIRS: u64 = 256;
 /// The kernel's boot ID (random(4)).
@@ -68,7 +82,8 @@ fn wait_for(lock: &File, root: &Path, path: &Path) -> Result<()> {
 }
 
 impl CacheDir {
-    /// Locks the directory, creating it with mode 0700 if necessary.
+    /// Locks the directory, creating it with mode 0700 if necessary. An existing one keeps its
+    /// mode, and the entries of the cache become private.
     ///
     /// Errors: `Busy` if another daemon holds the lock and does not release it in time.
     pub fn open(root: &Path) -> Result<CacheDir> {
@@ -76,6 +91,9 @@ impl CacheDir {
         let path = root.join("lock");
         let lock = open_lock(&path)?;
         wait_for(&lock, root, &path)?;
+        if let Err(error) = dfs_private::restrict_entries(root, is_own) {
+            tracing::warn!(%error, "other users may be able to read the cache");
+        }
         let fresh = root.join("fresh");
         match std::fs::remove_dir_all(&fresh) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -248,6 +266,11 @@ impl CacheDir {
     }
 }
 
+fn is_own(name: &str) -> bool {
+    let name = dfs_private::database_of(name.strip_suffix(".tmp").unwrap_or(name));
+    DIRECTORIES.contains(&name) || OTHER_ENTRIES.contains(&name)
+}
+
 fn open_lock(path: &Path) -> Result<File> {
     let options = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).clone();
     options.open(path).map_err(|e| io_error("open", path, &e))
@@ -339,6 +362,23 @@ mod tests {
         std::thread::sleep(POLL * 10);
         drop(first);
         second.join().unwrap().unwrap();
+    }
+
+    #[test]
+    fn regression_entries_in_an_existing_directory_become_private() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        drop(CacheDir::open(dir.path()).unwrap());
+        for name in ["index.db", "index.db-wal", "notes"] {
+            std::fs::write(dir.path().join(name), "").unwrap();
+        }
+        let entries = || dir.path().read_dir().unwrap().map(|entry| entry.unwrap());
+        for entry in entries() {
+            std::fs::set_permissions(entry.path(), PermissionsExt::from_mode(0o755)).unwrap();
+        }
+        CacheDir::open(dir.path()).unwrap();
+        let shared = entries().filter(|it| it.metadata().unwrap().permissions().mode() & 0o77 != 0);
+        assert_eq!(Vec::from_iter(shared.map(|it| it.file_name())), ["notes"]);
     }
 
     #[test]

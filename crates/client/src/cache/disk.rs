@@ -7,7 +7,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::uio::pwritev;
 use nix::unistd::{Whence, lseek};
 use std::fs::File;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
@@ -162,7 +162,8 @@ pub fn stored_ranges(file: &File) -> io::Result<RangeSet> {
 /// Replaces a small file atomically: a crash leaves the old or the new version.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FsError> {
     let temp = path.with_extension("tmp");
-    std::fs::write(&temp, bytes).map_err(|e| io_error("write", &temp, &e))?;
+    let written = dfs_private::create(&temp).and_then(|mut file| file.write_all(bytes));
+    written.map_err(|e| io_error("write", &temp, &e))?;
     std::fs::rename(&temp, path).map_err(|e| io_error("rename to", path, &e))
 }
 

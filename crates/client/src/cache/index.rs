@@ -240,6 +240,7 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
         | OpenFlags::SQLITE_OPEN_CREATE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    dfs_private::prepare_database(path);
     let db = Connection::open_with_flags_and_vfs(path, flags, VFS)?;
     // Otherwise SQLite, built with STAT4, replans a statement whenever a parameter changes, which
     // costs several times as much as a read.

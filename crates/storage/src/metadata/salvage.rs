@@ -8,6 +8,7 @@ use super::{Batch, Durability, MetaStore, Row, SqliteStore, logged};
 use crate::disk;
 use dfs_core::{Code, FsError, Result, Seq};
 use std::fs;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// Salvages the database at `path` and its log, and returns a report. `numbers` are committed if
@@ -66,7 +67,7 @@ fn keep_copy(path: &Path) -> Result<PathBuf> {
     let kept = names.find(|name| !name.exists()).expect("no directory has so many entries");
     let [log_a, log_b] = logged::paths(path);
     let copy = || {
-        fs::create_dir(&kept)?;
+        fs::DirBuilder::new().mode(0o700).create(&kept)?;
         let files = [path.to_path_buf(), with_suffix(path, "-wal"), log_a, log_b];
         for file in files.iter().filter(|file| file.exists()) {
             let to = kept.join(file.file_name().unwrap_or_default());

@@ -47,7 +47,11 @@ impl UniqueNumbers {
 
 /// Creates the parts that are missing.
 pub fn create(root: &Root) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(root.work_path(KEPT))?;
+    let kept = root.work_path(KEPT);
+    DirBuilder::new().recursive(true).mode(0o700).create(&kept)?;
+    // A copy of the synced directory can have any modes. On a disk without modes, the synced files
+    // are no better protected.
+    let _ = kept.parent().map(dfs_private::restrict);
     if std::fs::read(root.work_path(".gitignore")).is_ok_and(|text| text == b"*\n") {
         return Ok(());
     }

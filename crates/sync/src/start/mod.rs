@@ -67,6 +67,8 @@ impl<'a> RunSetup<'a> {
         let only_uploads = options.direction.map_or(outside.is_dir(), |it| it == Direction::Upload);
         root.outside_work_dir = (only_uploads && !root.is_writable()).then_some(outside);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(journal_dir);
+        // A home directory on a disk without modes must not stop the sync.
+        let _ = dfs_private::restrict(journal_dir);
         let lock = created.and_then(|()| open_lock(journal_dir)).map_err(|error| {
             let subject = format_args!("cannot create the journal in {}", text::shown(journal_dir));
             Failure::of_system(subject, &error)

@@ -147,6 +147,7 @@ impl Journal {
     /// A temporary state directory with a copy of the journal, if `from` has one.
     pub fn temporary_copy(from: &Path) -> Result<tempfile::TempDir> {
         let to = tempfile::tempdir().at_path(&std::env::temp_dir())?;
+        dfs_private::restrict(to.path()).at_path(to.path())?;
         let file = from.join("journal.db");
         if file.exists() {
             let copy = to.path().join("journal.db").to_string_lossy().into_owned();

@@ -5,7 +5,7 @@
 
 use crate::storage::datadir::{FORMAT_FILE, FREE_MIN};
 use crate::storage::disk::Space;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ fn create(data: &Path) {
         return;
     }
     let flags = rustix::fs::FallocateFlags::empty();
-    let created = File::options().write(true).create(true).truncate(false).open(&path);
+    let created = dfs_private::options().write(true).create(true).truncate(false).open(&path);
     let allocated = created.and_then(|file| Ok(rustix::fs::fallocate(file, flags, 0, SIZE)?));
     if let Err(error) = allocated {
         tracing::debug!(path = %path.display(), %error, "cannot reserve disk space");

@@ -386,9 +386,9 @@ impl Members {
                     .succeeding(found.as_ref()))
             }
             None => refused("is not a valid member name"),
-            Some(member) if member.revoked => {
-                refused("was revoked: `dfs-server invite NAME --certified --as USER` restores access")
-            }
+            Some(member) if member.revoked => refused(
+                "was revoked: `dfs-server invite NAME --certified --as USER` restores access",
+            ),
             Some(member) if !member.is_external() => {
                 refused("was invited and must use the certificate from that invitation")
             }

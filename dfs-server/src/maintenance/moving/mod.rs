@@ -150,7 +150,8 @@ fn remove_interrupted_move(data: &Path) -> Result<()> {
         return Ok(());
     }
     // Another move may be running.
-    let lock = fs::File::options().create(true).append(true).open(data.join(LOCK)).map_err(fail)?;
+    let lock =
+        dfs_private::options().create(true).append(true).open(data.join(LOCK)).map_err(fail)?;
     require!(lock.try_lock().is_ok(), Busy, "{} is in use by another process", data.display());
     for name in names.iter().filter(|name| *name != LOCK) {
         let path = data.join(name);

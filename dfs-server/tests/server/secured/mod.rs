@@ -209,7 +209,9 @@ fn page_opens_with_the_token_only() {
         let cookie = format!("Cookie: a=b; {}\r\n", cookie.split(';').next().unwrap());
         assert!(ask("GET /", &cookie, "").await.contains("<html"));
         let bearer = format!("Authorization: Bearer {token}\r\n");
-        let invited = ask("POST /v1/auth/members", &bearer, r#"{"name":"eve","host":true,"admin":true}"#).await;
+        let invited =
+            ask("POST /v1/auth/members", &bearer, r#"{"name":"eve","host":true,"admin":true}"#)
+                .await;
         assert!(invited.contains("dfs-invite:"), "{invited}");
         assert!(ask("GET /v1/auth/members", &bearer, "").await.contains(r#""name":"eve""#));
         assert!(ask("DELETE /v1/auth/members/eve", &bearer, "").await.starts_with("HTTP/1.1 204"));

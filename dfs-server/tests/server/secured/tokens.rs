@@ -97,8 +97,9 @@ fn invitation_refuses_empty_values_and_warns_about_a_missing_path() {
         ] {
             assert_eq!(operator.status("POST /v1/auth/members", body).await, 400, "{body}");
         }
-        let invited =
-            operator.ask("POST /v1/auth/members", r#"{"name": "b", "host": true, "path": "/typo"}"#).await;
+        let invited = operator
+            .ask("POST /v1/auth/members", r#"{"name": "b", "host": true, "path": "/typo"}"#)
+            .await;
         assert!(invited.contains("dfs-invite:") && invited.contains("does not exist"), "{invited}");
     });
 }

@@ -26,6 +26,7 @@ pub async fn run(found: &RecoveredFile) -> Result<()> {
         eprintln!("dfs: {path}: {doubt}");
     }
     let dir = tempfile::tempdir().about("diff")?;
+    dfs_private::restrict(dir.path()).about("diff")?;
     let (current, recovered) = (dir.path().join("today"), dir.path().join("recovered"));
     let mut content = client.transfers().fetch(&path).await?;
     write(&current, async move |to| receive(&mut content, to, &Progress::none()).await).await?;

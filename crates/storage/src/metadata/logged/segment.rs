@@ -8,7 +8,7 @@ use super::format::{self, DURABLE, HEAD, HEADER};
 use crate::disk::{self, Aligned, BLOCK};
 use crate::metadata::files::{directory_of, with_suffix};
 use dfs_core::{Code, FsError, Result};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ impl Log {
     pub(super) fn open(base: &Path, room: u64, generation: u64) -> Result<Log> {
         let paths = paths(base);
         let open = |path: &PathBuf| {
-            let mut options = OpenOptions::new();
+            let mut options = dfs_private::options();
             options.read(true).write(true).create(true).truncate(false);
             options
                 .open(path)

@@ -27,6 +27,7 @@ pub(super) fn connect(path: &Path, cache_kib: i64) -> Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
         | OpenFlags::SQLITE_OPEN_CREATE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    dfs_private::prepare_database(path);
     let set_up = || -> rusqlite::Result<Connection> {
         let conn = Connection::open_with_flags_and_vfs(path, flags, VFS)?;
         conn.set_prepared_statement_cache_capacity(STATEMENTS);

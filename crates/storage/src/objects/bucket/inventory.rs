@@ -62,6 +62,7 @@ impl Inventory {
 
     /// Reads every row, which also finds most corruption.
     fn load(path: &Path) -> rusqlite::Result<Inventory> {
+        dfs_private::prepare_database(path);
         let database = Connection::open(std::path::absolute(path).unwrap_or(path.into()))?;
         database.execute_batch(SCHEMA)?;
         // Fails for a table with other columns.
