@@ -202,6 +202,43 @@ fn user_owns_the_same_files_regardless_of_the_local_uid() {
 }
 
 #[test]
+fn regression_own_cache_gets_no_file_that_its_user_may_not_read() {
+    world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("fusermount3");
+        dfs_fixtures::require_program("setfacl");
+        let server = w.server();
+        let mut admin = w.mount(&server, "admin");
+        let prepare = "umask 022; mkdir d d/unsearchable; cd d
+             for n in $(seq 10 40); do echo public-$n >f$n; done
+             for f in mode acl write run; do echo secret-$f >f25-$f; done
+             echo secret-directory >unsearchable/f; echo public-acl >f25-granted
+             chmod 600 f25-mode f25-granted; chmod 622 f25-write; chmod 711 f25-run
+             chmod 744 unsearchable; setfacl -m u:65534:- f25-acl; setfacl -m u:65534:r f25-granted
+             sync . *";
+        shell::script(LIMIT, admin.path(), prepare);
+        admin.unmount();
+        let here = w.subdirectory("client");
+        std::os::unix::fs::chown(&here, Some(65534), Some(65534)).unwrap();
+        let device = "mknod fuse c 10 229; chmod 666 fuse; mount --bind fuse /dev/fuse
+             exec setpriv --reuid=65534 --regid=65534 --clear-groups sh -ec \"$@\"";
+        let work = "mkdir m cache; $0 $2 m -o cache=$PWD/cache; trap 'fusermount3 -uz m' EXIT
+             ls -lR m >/dev/null 2>&1 || :; cat m/d/f1? m/d/f2[0-5] >/dev/null
+             until grep -raq public-acl cache && grep -raq public-30 cache; do sleep 0.1; done
+             if $1 cache pin m/d 2>denied; then exit 1; fi
+             $1 cache ls m | grep -q 'pinned.*f40'
+             if $1 cache ls m | grep f25-mode; then exit 1; fi
+             fusermount3 -u m; trap - EXIT; grep -c f25- denied; grep -raoh 'secret-[a-z]*' cache || :";
+        let mut mount = Command::new("unshare");
+        mount.args(["--mount", "sh", "-ec", device, "sh", work]).current_dir(&here);
+        mount.env("HOME", &here).env("XDG_RUNTIME_DIR", &here);
+        mount.args(["dfs-fuse", "dfs"].map(programs::ours)).arg(server.address().to_string());
+        let output = shell::output_within(LIMIT, mount);
+        assert!(output.status.success(), "{}", shell::describe(&output));
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "4\n");
+    });
+}
+
+#[test]
 fn regression_refused_write_is_not_readable() {
     world::run(LIMIT, |w| {
         administer(&w.dir().join("data"), "secure");

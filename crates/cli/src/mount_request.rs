@@ -81,6 +81,22 @@ pub async fn request_all<Q: DaemonRequest>(
 
 /// Sends a request to the daemon of a mount.
 pub async fn request_mount<Q: DaemonRequest>(mount: &Mount, request: Q) -> Result<Q::Reply> {
+    try_request(mount, request).await?.map_err(|error| refusal(mount, &error))
+}
+
+/// The failure for an error that the daemon of a mount has returned.
+pub fn refusal(mount: &Mount, error: &FsError) -> Failure {
+    match error.message.as_str() {
+        "" => Failure::new(text::shown(&mount.at), errno::text(error.code)),
+        message => Failure::new(text::shown(&mount.at), text::safe(message.as_bytes())),
+    }
+}
+
+/// Like [`request_mount`], but leaves an error of the daemon to the caller.
+pub async fn try_request<Q: DaemonRequest>(
+    mount: &Mount,
+    request: Q,
+) -> Result<dfs_core::Result<Q::Reply>> {
     let failure = |what: &str| Failure::new(text::shown(&mount.at), what);
     let table = std::fs::read_to_string(SOCKETS).unwrap_or_default();
     // The daemon of an earlier mount with this device number may still be saving its changes.
@@ -92,10 +108,7 @@ pub async fn request_mount<Q: DaemonRequest>(mount: &Mount, request: Q) -> Resul
         ));
     };
     match timeout(Q::TIMEOUT, round_trip(&socket, mount, request)).await {
-        Ok(answered) => answered.map_err(|error| match error.message.as_str() {
-            "" => failure(errno::text(error.code)),
-            message => failure(&text::safe(message.as_bytes())),
-        }),
+        Ok(answered) => Ok(answered),
         Err(_) => {
             let what = format!("its daemon, process {}, does not answer", socket.pid);
             let hint =

@@ -1,5 +1,6 @@
 //! Client configuration. `dfs-fuse` parses it from the mount options.
 
+use dfs_core::access::Credentials;
 use dfs_core::name::Name;
 use dfs_threads::Threads;
 use std::fmt;
@@ -125,6 +126,9 @@ pub struct Config {
     pub cache_dir: PathBuf,
     /// The cache size limit in bytes on disk.
     pub cache_bytes: u64,
+    /// The local user who can read the cache directory. Only files that this user may read are
+    /// fetched unasked. `None` stands for root.
+    pub cache_user: Option<Credentials>,
     /// Refuse every change with EROFS.
     pub read_only: bool,
     /// Each user authenticates with their own Kerberos ticket, and is `nobody` without one.

@@ -17,6 +17,7 @@ use crate::logs;
 use crate::metrics::Endpoint;
 use crate::mount::personal;
 use crate::notifier::Notifier;
+use crate::requests::callers;
 use dfs_client::config::{Address, Config};
 use dfs_client::handover::Table;
 use dfs_client::transport;
@@ -243,6 +244,7 @@ pub(crate) fn client_config(Plan { args, mountpoint, location }: &Plan) -> Confi
         subtree: args.source.subtree.clone(),
         cache_dir: location.cache.clone(),
         cache_bytes: location.cache_bytes,
+        cache_user: Some(callers::own()).filter(|user| user.uid != 0),
         read_only: options.read_only,
         multiuser: options.multiuser,
         patience: options.patience,

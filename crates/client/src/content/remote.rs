@@ -162,12 +162,13 @@ impl Remote {
     }
 
     /// Requests the current content of several small files in one call. The results are in order;
-    /// the server may reply for only a prefix.
+    /// the server may reply for only a prefix. It refuses those that the cache's user may not read.
     pub(crate) async fn get_contents(&self, inos: &[Ino]) -> Result<Vec<Result<Update>>> {
         let context = self.request_context();
         let numbers = inos.iter().map(|ino| ino.0).collect();
-        let request = v1::GetContentsReq { caller: None, inos: numbers };
-        let reply = self.client.call_about(inos, &system(), request).await?;
+        let user = self.client.cache_user();
+        let request = v1::GetContentsReq { caller: None, inos: numbers, check_read: user.is_some() };
+        let reply = self.client.call_about(inos, &user.unwrap_or_else(system), request).await?;
         let learn = |content: v1::ContentRep| self.cache_reply(context, content.into_result()?, 0);
         Ok(reply.contents.into_iter().map(learn).collect())
     }

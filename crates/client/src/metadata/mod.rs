@@ -17,6 +17,7 @@ mod locations;
 mod long_listing;
 mod names;
 mod overlay;
+pub(crate) mod permissions;
 mod prefetch;
 mod recent;
 mod releases;

@@ -2,9 +2,10 @@
 
 use super::{Entry, Vfs};
 use crate::client::lock_holders;
+use crate::metadata::permissions::{self, acl_among};
 use crate::metadata::{AttrChange, Xattrs};
 use crate::pending::queue::Guard;
-use dfs_core::access::{self, Acl, Credentials};
+use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -218,21 +219,8 @@ impl Vfs {
 
     /// Checks a permission from the cache. `None` if an uncached ACL may apply.
     pub(super) fn permits(&self, creds: &Credentials, attr: &Attr, mask: u32) -> Option<bool> {
-        let overrides = access::overrides(creds, attr, mask);
-        let listed = attr.has_xattrs && !overrides && creds.uid != attr.uid;
-        if !listed {
-            return Some(access::permits(creds, attr, None, mask));
-        }
-        let all = self.client.metadata.xattrs(attr.ino)?;
-        let acl = acl_among(&all).ok()?;
-        Some(access::permits(creds, attr, acl.as_ref(), mask))
+        permissions::permits(&self.client.metadata, creds, attr, mask)
     }
-}
-
-/// The access control list among extended attributes, if there is one.
-fn acl_among(all: &Xattrs) -> Result<Option<Acl>> {
-    let found = all.iter().find(|(name, _)| name == access::ACL_ACCESS);
-    found.map(|(_, value)| Acl::decode(value)).transpose()
 }
 
 /// Whether the caller may change mode and owner without side effects, that is, without set-ID bits

@@ -2,6 +2,7 @@
 
 use super::Vfs;
 use crate::cache::Cached;
+use dfs_core::access::READ;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1::{
@@ -49,15 +50,21 @@ impl Vfs {
         Ok(CacheDropRep { bytes })
     }
 
-    /// Caches a part of a file. Errors: `Unavailable` if the server is unreachable; those of
-    /// reading.
+    /// Caches a part of a file. Errors: `Unavailable` if the server is unreachable; `AccessDenied`
+    /// if the user of the cache may not read it; those of reading.
     pub async fn cache_fetch(&self, part: CacheFetchReq) -> Result<CacheFetchRep> {
         let away = || FsError::new(Code::Unavailable, "the server does not answer");
         if self.is_unreachable() {
             return Err(away());
         }
+        let fetch = async {
+            if let Some(user) = self.client.cache_user() {
+                self.access(&user, Ino(part.ino), READ).await?;
+            }
+            self.content.reader.warm(Ino(part.ino), part.from).await
+        };
         tokio::select! {
-            next = self.content.reader.warm(Ino(part.ino), part.from) => Ok(CacheFetchRep { next: next? }),
+            next = fetch => Ok(CacheFetchRep { next: next? }),
             () = self.client.rpc.silence() => Err(away()),
         }
     }

@@ -303,7 +303,7 @@ impl Coherence for Services {
         self.serve("getcontents", req, |req| async move {
             let inos = req.inos.iter().map(|ino| ino_from(*ino)).collect();
             let caller = self.caller(&req);
-            let found = self.server.files.contents(&caller, inos).await?;
+            let found = self.server.files.contents(&caller, inos, !req.check_read).await?;
             let rep = |found: Result<Found>| match found {
                 Ok(found) => self.content_for(caller.sid, found),
                 Err(error) => ContentRep::refuse(&error),

@@ -4,10 +4,11 @@ mod selection;
 mod unused;
 
 use crate::args::Table;
-use crate::mount_request::request_mount;
+use crate::mount_request::{refusal, request_mount, try_request};
 use crate::same_server::select_mounts;
 use clap::{Args, Subcommand};
-use dfs_paths::failure::{ErrorReporter, Result};
+use dfs_core::Code;
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
 use dfs_paths::mounts::Mount;
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::progress::Progress;
@@ -109,19 +110,34 @@ async fn warm(selection: Selection) -> Result<()> {
     fetch(&selection.mount, &files).await
 }
 
-/// Downloads files into the cache, chunk by chunk.
+/// Downloads files into the cache, chunk by chunk. It reports and unpins those that the user of the
+/// mount may not read.
 async fn fetch(mount: &Mount, files: &[CachedFile]) -> Result<()> {
     let progress = Progress::with_total(files.iter().map(|file| file.size).sum());
+    let (mut errors, mut unpin) = (ErrorReporter::new(), Vec::new());
     for file in files {
         let (ino, mut from) = (file.ino, 0);
-        while let Some(next) = request_mount(mount, CacheFetchReq { ino, from }).await?.next {
+        loop {
+            let next = match try_request(mount, CacheFetchReq { ino, from }).await? {
+                Err(error) if error.code == Code::AccessDenied => {
+                    let path = mount.local_path(&file.path).unwrap_or_else(|| mount.at.clone());
+                    errors.add(Failure::new(text::shown(&path), "permission denied"))?;
+                    unpin.push(ino);
+                    None
+                }
+                reply => reply.map_err(|error| refusal(mount, &error))?.next,
+            };
+            let Some(next) = next else { break };
             progress.add(next - from);
             from = next;
         }
         progress.add(file.size.saturating_sub(from));
     }
     progress.end();
-    Ok(())
+    if !unpin.is_empty() {
+        request_mount(mount, CachePinReq { unpin, pin: Vec::new() }).await?;
+    }
+    errors.end()
 }
 
 async fn drop_clean(selection: Selection) -> Result<()> {

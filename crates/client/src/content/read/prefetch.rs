@@ -1,6 +1,9 @@
 //! Prefetches small files in batches (`docs/internals/design/client-cache.md`). [`dfs_core::prefetch`]
 //! selects them. A selected file is claimed immediately, so that its readers wait for the batch instead of
 //! fetching it again.
+//!
+//! The user of the cache can read every file in it, so only files that this user may read are
+//! fetched. The server checks those whose ACL is not cached.
 
 use crate::content::file::File;
 use crate::content::file::view::{Claim, View};
@@ -9,8 +12,9 @@ use crate::content::remote::Update;
 use crate::content::services::Services;
 use crate::content::task::joined;
 use crate::interrupt;
-use crate::metadata::Item;
-use dfs_core::attr::Kind;
+use crate::metadata::{Item, permissions};
+use dfs_core::access::{Credentials, EXEC, READ};
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::{CHECKSUM_BLOCK, CONTENTS_MAX, REPLY_DATA_MAX};
 use dfs_core::prefetch::{CachedTree, Read, ReadHistory};
 use dfs_core::range::Range;
@@ -83,8 +87,9 @@ impl Prefetcher {
             return;
         }
         let Some(dir) = self.services.client.metadata.last_dir(ino) else { return };
-        let chosen =
-            history.read(self.services.client.clock.now(), &**self, Read { dir, ino, size });
+        let client = &self.services.client;
+        let tree = PermittedTree { services: &self.services, user: client.cache_user() };
+        let chosen = history.read(client.clock.now(), &tree, Read { dir, ino, size });
         drop(history);
         if !chosen.is_empty() {
             let fetch = self.fetch_all(chosen);
@@ -169,7 +174,22 @@ impl Prefetcher {
     }
 }
 
-impl CachedTree for Prefetcher {
+/// The part of the cached tree that the user of the cache may read.
+struct PermittedTree<'a> {
+    services: &'a Services,
+    /// `None` if the user may read everything.
+    user: Option<Credentials>,
+}
+
+impl PermittedTree<'_> {
+    /// `None` if an uncached ACL may apply.
+    fn permits(&self, attr: &Attr, mask: u32) -> Option<bool> {
+        let Some(user) = &self.user else { return Some(true) };
+        permissions::permits(&self.services.client.metadata, user, attr, mask)
+    }
+}
+
+impl CachedTree for PermittedTree<'_> {
     type Entry = Item;
 
     fn describe(item: &Item) -> (&[u8], Ino, Kind) {
@@ -183,7 +203,10 @@ impl CachedTree for Prefetcher {
     }
 
     fn listing(&self, dir: Ino) -> Option<Arc<Vec<Item>>> {
-        Some(self.services.client.metadata.listing(dir)?.items)
+        let metadata = &self.services.client.metadata;
+        // Listing a directory needs no search permission, but opening its files does.
+        let is_searchable = self.user.is_none() || self.permits(&metadata.attr(dir)?, EXEC)?;
+        Some(metadata.listing(dir).filter(|_| is_searchable)?.items)
     }
 
     fn parent(&self, dir: Ino) -> Option<Ino> {
@@ -194,7 +217,9 @@ impl CachedTree for Prefetcher {
         // A file whose attributes are cached is not delegated to another client.
         let attr = self.services.client.metadata.attr(ino)?;
         let is_small = (1..=FILE_MAX).contains(&attr.size);
-        (is_small && self.services.cache.version(ino) != Some(attr.content_ver))
+        // No entry of an ACL grants more than the bits of the group and of others.
+        let is_readable = || self.permits(&attr, READ).unwrap_or(attr.mode & 0o044 != 0);
+        (is_small && self.services.cache.version(ino) != Some(attr.content_ver) && is_readable())
             .then_some(attr.size)
     }
 }

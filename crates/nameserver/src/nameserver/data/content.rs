@@ -129,11 +129,11 @@ impl FileReader {
     }
 
     /// Like [`content`](FileReader::content), for several whole files: as many as fit into one
-    /// reply, but at least one.
-    pub async fn contents(&self, caller: &Caller, inos: Vec<Ino>) -> Result<Vec<Result<Found>>> {
+    /// reply, but at least one. `opened` is that of [`ContentRequest`].
+    pub async fn contents(&self, caller: &Caller, inos: Vec<Ino>, opened: bool) -> Result<Vec<Result<Found>>> {
         self.state.may_read(caller)?;
         let data_max = REPLY_DATA_MAX.into();
-        let wanted = ContentRequest { have_ver: 0, data_max, range: Range::ALL, opened: true };
+        let wanted = ContentRequest { have_ver: 0, data_max, range: Range::ALL, opened };
         let (mut contents, mut bytes) = (Vec::new(), 0);
         if self.state.settings.followed {
             // The read of each file reports its own error.
