@@ -231,7 +231,7 @@ fn standby_takes_over_with_authentication_and_the_database_is_restored_from_the_
         second.kill();
         let restored = site.sh(&second, &format!("dfs restore {URL} new --key-file key"));
         assert!(restored.contains("authentication is required"), "{restored}");
-        assert!(restored.contains("repeat every revocation"), "{restored}");
+        assert!(restored.contains("`dfs-server readmit`"), "{restored}");
         site.refused(&format!("--data new --bucket {URL} --key-file key"), "security");
         site.sh(&second, "dfs-server secure --data new");
         let new = site.server("new").arg("--adopt=2").start();

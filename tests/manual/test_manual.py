@@ -189,6 +189,8 @@ def restore_with_authentication(page: Page, network: Network) -> None:
         server.type(choice)
         server.type(f"{start} --listen 0.0.0.0:7440")
         assert_restored(server, "localhost")
+        assert laptop.attempt("dfs ls --server server /")[0] != 0
+        server.type("dfs-server readmit --all --data /srv/restored")
         assert (laptop.attempt("dfs ls --server server /")[0] == 0) == keeps_clients
         assert laptop.attempt("DFS_IDENTITIES=/tmp/none dfs ls --server server /")[0] != 0
     choices.passed()

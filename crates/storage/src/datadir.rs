@@ -14,6 +14,7 @@
 //! DIR/free-space.reserve  released when the disk is full (server/ballast.rs)
 //! DIR/import    the source of an import, if any (import/note.rs)
 //! DIR/unfinished-restore  the source of a restore that is in progress (datadir/unfinished.rs)
+//! DIR/restored  the member list may lack revocations (auth/members/restored.rs)
 //! DIR/backup/   only in a backup: staging for the next one
 //! ```
 //!
@@ -65,6 +66,8 @@ pub const STORE_ID: &str = "store-id";
 const IMPORT: &str = "import";
 /// The directory of the CA and the member list.
 pub const SECURITY: &str = "security";
+/// The file that makes the next start suspend all members.
+pub const RESTORED: &str = "restored";
 
 /// A data directory, locked by this process until the value is dropped.
 #[derive(Debug)]
@@ -100,6 +103,9 @@ impl DataDir {
         if path.join(BACKUP).is_dir() {
             // A backup omits empty directories.
             create_objects(path)?;
+            if is_secured(path)? || path.join(SECURITY).is_dir() {
+                mark_restored(path)?;
+            }
             fs::remove_dir_all(path.join(BACKUP))
                 .map_err(|e| startup_error(path, "remove its directory 'backup'", &e))?;
         }
@@ -367,6 +373,20 @@ pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -
 /// Whether a data directory has authentication enabled.
 pub fn is_secured(data: &Path) -> Result<bool> {
     Ok(matches!(read_format(data)?, Some(SECURED | NEWEST)))
+}
+
+/// Records that the metadata of a data directory is from an earlier time.
+pub fn mark_restored(data: &Path) -> Result<()> {
+    replace(data, RESTORED, b"")
+}
+
+/// Removes that record, if there is one.
+pub fn unmark_restored(data: &Path) -> Result<()> {
+    match fs::remove_file(data.join(RESTORED)) {
+        Ok(()) => disk::sync_directory(data),
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(err) => Err(startup_error(data, "remove its file 'restored'", &err)),
+    }
 }
 
 /// Whether the path is a data directory whose file data is in a bucket.

@@ -3,7 +3,7 @@
 use crate::auth::{MemberRows, Peer, SessionOwners, SubtreeResolver};
 use crate::nameserver::{Caller, NameServer};
 use crate::storage::metadata::Batch;
-use crate::storage::metadata::number_names::UPGRADE_EPOCH;
+use crate::storage::metadata::number_names::{MEMBERS_RESTORED, UPGRADE_EPOCH};
 use crate::storage::metadata::records::{Scan, Table};
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result, SessionId};
@@ -45,6 +45,15 @@ impl MemberRows for NameServer {
 
     fn upgrade_epoch(&self) -> Result<Option<u64>> {
         self.store.number(UPGRADE_EPOCH)
+    }
+
+    fn is_restored(&self) -> Result<bool> {
+        Ok(self.store.number(MEMBERS_RESTORED)?.is_some_and(|flag| flag != 0))
+    }
+
+    fn unmark_restored(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+        let batch = Batch { numbers: [(MEMBERS_RESTORED.into(), 0)].into(), ..Batch::default() };
+        Box::pin(async move { self.commit_rows(batch).await })
     }
 
     fn put_member_rows(

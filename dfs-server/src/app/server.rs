@@ -312,7 +312,9 @@ async fn security(
     let (address, audit) = (address(options), options.audit.clone());
     let security = Security::open(server.clone(), &dir, &address, &options.given, audit)?;
     let (merging, rows, runtime) = (security.clone(), server.clone(), Handle::current());
-    dfs_threads::spawn_blocking(move || merging.store_members_in(rows, runtime)).await??;
+    let is_in_directory = options.cluster.metadata.is_none();
+    let merge = move || crate::auth::store_members_in(&merging, rows, is_in_directory, &runtime);
+    dfs_threads::spawn_blocking(merge).await??;
     Ok(Some(security))
 }
 

@@ -6,6 +6,7 @@ mod compat;
 
 use super::authority::CertificateAuthority;
 use super::failover::{self, Access};
+use super::members::RestoreMarker;
 use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, enrollment, invitation, invite, machine};
 use super::{missing_path, now, owner, tokens};
 use crate::storage::datadir::{self, DataDir};
@@ -68,6 +69,7 @@ enum Action {
     },
     RevokeUser(String),
     Readmit(Vec<String>),
+    ReadmitAll,
 }
 
 impl Command {
@@ -124,7 +126,8 @@ impl Command {
                 Ok(String::new())
             }
             Action::RevokeUser(user) => self.revoke_user(user),
-            Action::Readmit(names) => self.readmit(names),
+            Action::Readmit(names) => self.readmit(Some(names)),
+            Action::ReadmitAll => self.readmit(None),
         }
     }
 
@@ -159,12 +162,19 @@ impl Command {
         })
     }
 
-    /// Readmits these members. Without names, lists the suspended ones.
-    fn readmit(&self, names: &[String]) -> Result<String> {
+    /// Readmits these members, or all for `None`. Without names, lists the suspended ones.
+    fn readmit(&self, names: Option<&[String]>) -> Result<String> {
         let (directory, access) = (self.directory()?, self.access()?);
-        if names.is_empty() {
-            return Ok(access.members.suspended()?.into_iter().map(|name| name + "\n").collect());
+        require!(
+            datadir::is_in_use(&self.data) || RestoreMarker::of(&directory).read()?.is_none(),
+            Invalid,
+            "the first start after a restore suspends all members: start the server first"
+        );
+        let suspended = access.members.suspended()?;
+        if names == Some(&[]) {
+            return Ok(suspended.into_iter().map(|name| name + "\n").collect());
         }
+        let names = names.unwrap_or(&suspended);
         if let Some(name) = names.iter().find(|name| !access.members.is_suspended(name)) {
             fail!(NotFound, "'{name}' is not suspended; nothing was changed");
         }
@@ -184,7 +194,7 @@ impl Command {
         }
         if self.act == Action::Clients || self.act == Action::Readmit(Vec::new()) {
             let names = Members::new(&self.directory().ok()?).suspended().ok()?;
-            let text = "an earlier release has revoked them, or their files were lost";
+            let text = "they may have been revoked, and a restore or lost files hide that";
             let text = format!("suspended: {}; {text}", names.join(", "));
             return (!names.is_empty())
                 .then(|| text + "; `dfs-server readmit NAME` restores access");

@@ -159,7 +159,7 @@ impl Security {
     /// Whether this is the operator's token.
     pub fn is_token(&self, token: &str) -> bool {
         // Digests are compared, so that timing reveals nothing about the token.
-        digest(token.as_bytes()) == digest(self.token.as_bytes())
+        digest(token.as_bytes()) == digest(self.token.lock().as_bytes())
     }
 
     /// The caller that a user's token stands for. Waits for the disk. Fails with `NotPermitted`.

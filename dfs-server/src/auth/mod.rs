@@ -27,6 +27,7 @@ mod local;
 pub mod machine;
 mod member_watch;
 mod members;
+mod metadata;
 mod owner;
 mod peer;
 mod queries;
@@ -45,6 +46,7 @@ pub use channel::{Encrypted, open as open_channel};
 pub use issuing::IssuedCertificate;
 pub use local::LocalUser;
 pub use members::{Member, Members};
+pub(crate) use metadata::store_members_in;
 pub use peer::{AuthenticatedMember, LOGIN_HINT, Peer, StoreRole, UNAUTHENTICATED};
 pub(crate) use queries::MemberRows;
 pub use queries::{SessionOwners, SubtreeResolver};
@@ -74,7 +76,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tls_files::ClientCaVerifier;
-use tokio::runtime::Handle;
 use tokio_rustls::TlsAcceptor;
 
 /// The file with the server's address, for administrative commands.
@@ -90,7 +91,7 @@ pub struct Security {
     directory: PathBuf,
     members: Members,
     /// The operator's HTTP token.
-    token: String,
+    token: Mutex<String>,
     /// The owner of the data directory; none if its identity could not be written.
     owner: Option<AuthenticatedMember>,
     address: String,
@@ -143,7 +144,7 @@ impl Security {
             subtrees,
             directory: directory.into(),
             members: Members::new(directory),
-            token: tokens::of_operator(directory)?,
+            token: tokens::of_operator(directory)?.into(),
             owner: owner.ok(),
             address: address.into(),
             authority,
@@ -182,23 +183,6 @@ impl Security {
     /// The member list.
     pub fn members(&self) -> &Members {
         &self.members
-    }
-
-    /// Merges the member list with that in the metadata, where every change is stored from now on.
-    /// Blocks, so it must not be called on a thread of `runtime`.
-    pub(crate) fn store_members_in(
-        &self,
-        rows: Arc<dyn MemberRows>,
-        runtime: Handle,
-    ) -> Result<()> {
-        let authority = Pin::of(self.authority.certificate());
-        let home = members::InMetadata { rows, authority, runtime };
-        if home.is_outdated()? {
-            self.members.expect_unnumbered();
-        }
-        self.members.attach(Box::new(home))?;
-        self.reload_members();
-        Ok(())
     }
 
     /// The `HOST:PORT,HOST:PORT[/PATH]` of ZooKeeper, if the cluster has failover.

@@ -13,6 +13,12 @@ pub(crate) trait MemberRows: Send + Sync {
     /// The last leader epoch that followed one of an earlier release, which does not update them.
     fn upgrade_epoch(&self) -> Result<Option<u64>>;
 
+    /// Whether the metadata is marked as being from an earlier time.
+    fn is_restored(&self) -> Result<bool>;
+
+    /// Removes that mark durably.
+    fn unmark_restored(self: Arc<Self>) -> BoxFuture<'static, Result<()>>;
+
     /// Stores rows durably.
     fn put_member_rows(
         self: Arc<Self>,

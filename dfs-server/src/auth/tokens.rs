@@ -16,9 +16,11 @@ const TOKEN: &str = "token";
 
 /// The operator's token, created on first use.
 pub fn of_operator(directory: &Path) -> Result<String> {
-    if let Some(token) = stored(directory)? {
-        return Ok(token);
-    }
+    stored(directory)?.map_or_else(|| replace_operator(directory), Ok)
+}
+
+/// Creates a new operator's token, and returns it.
+pub(super) fn replace_operator(directory: &Path) -> Result<String> {
     let token = Pin(random()?).to_string();
     datadir::replace(directory, TOKEN, token.as_bytes())?;
     Ok(token)

@@ -23,6 +23,10 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
 use std::path::Path;
 
+/// Explains what happens to the members of metadata from an earlier time.
+pub(super) const SUSPENSION: &str = "members may have been revoked since, so the next start \
+    suspends them all; `dfs-server readmit` then lists and readmits them";
+
 /// The objects that a restore has left out, each with one of [`Health::FAULTS`].
 pub(super) type Faults = BTreeMap<ObjectName, &'static str>;
 
@@ -95,13 +99,15 @@ impl Restored {
         let is_intact = self.print(&format!("are in {path}"));
         if !datadir::is_secured(to)? {
             println!("authentication is disabled; `dfs-server secure --data {path}` enables it");
-        } else if !to.join(SECURITY).is_dir() {
+            return Ok(is_intact);
+        }
+        if !to.join(SECURITY).is_dir() {
             println!(
                 "authentication is required, and a backup has no keys: copy the server's \
                  'security' directory into {path}, or run `dfs-server secure --data {path}`"
             );
-            println!("repeat every revocation that is newer than both the backup and that copy");
         }
+        println!("{SUSPENSION}");
         Ok(is_intact)
     }
 
@@ -188,7 +194,7 @@ pub(super) fn complete(data: &DataDir, is_secured: bool) -> Result<()> {
     if is_secured {
         // This directory keeps the result closed if the process dies before `set_secured`.
         make_dir(&data.security()).map_err(cannot("create", &data.security()))?;
-        disk::sync_directory(data.path())?;
+        datadir::mark_restored(data.path())?;
     }
     data.complete()?;
     if is_secured {

@@ -93,6 +93,8 @@ fn regression_server_with_a_ca_becomes_a_store_and_a_server_again() {
         undo.args(["metadata", "--reactivate"]).arg(old.data());
         assert!(shell::output_within(STEP, undo).status.success());
         old.start();
+        assert_eq!(administer(old.data(), "clients"), "");
+        administer(old.data(), "readmit client");
         assert_readable(w, &old);
     });
 }

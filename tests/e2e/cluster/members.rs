@@ -134,8 +134,39 @@ fn revocation_wins_whether_the_backup_or_the_keys_are_older() {
             administer(&data, &format!("--restore {}", w.dir().join("backup").display()));
             shell::script(STEP, w.dir(), &format!("cp -a {keys} {}/security", data.display()));
             let restored = w.server_builder().data(&data).at(server.address()).start();
+            administer(&data, "readmit --all");
             succeeds(w, "admin", &format!("ls / --server {}", restored.source()));
             assert_revoked(w, revoked, &restored);
+        }
+    });
+}
+
+#[test]
+fn regression_restore_admits_nobody_who_was_revoked_after_the_backup() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().arg("--secure").start();
+        ["kept", "lost"].into_iter().for_each(|client| log_in(w, &server, client));
+        succeeds(w, "kept", &format!("backup backup --server {}", server.source()));
+        shell::script(STEP, w.dir(), "cp -a data/security older; cp -a backup served");
+        administer(server.data(), "revoke lost");
+        server.stop();
+        let backup = w.dir().join("backup");
+        administer(&w.dir().join("restored"), &format!("--restore {}", backup.display()));
+        for name in ["restored", "served"] {
+            let data = w.dir().join(name);
+            shell::script(STEP, w.dir(), &format!("cp -aT older {name}/security"));
+            let invitation = administer(&data, "invite new --root");
+            let restored = w.server_builder().data(&data).at(server.address()).start();
+            let list = format!("ls / --server {}", restored.source());
+            assert_eq!(administer(&data, "readmit"), "kept\nlost");
+            assert!(!dfs(w, "kept", &list).status.success());
+            succeeds(w, name, &format!("login {invitation}"));
+            shell::script(STEP, w.dir(), &format!("! cmp -s older/token {name}/security/token"));
+            administer(&data, "readmit kept");
+            restored.kill_and_restart();
+            succeeds(w, "kept", &list);
+            assert!(String::from_utf8_lossy(&dfs(w, "lost", &list).stderr).contains("is suspended"));
+            restored.stop();
         }
     });
 }

@@ -3,7 +3,7 @@
 
 use super::{
     BUCKET_INVENTORY, BUCKET_VOLUME, COPIES, DELEGATIONS, FORMAT_FILE, IMPORT, META, NEW, OBJECTS,
-    SECURITY, STORE_ID,
+    RESTORED, SECURITY, STORE_ID,
 };
 use dfs_core::data_dir::{BACKUP, LOCK};
 use std::path::Path;
@@ -20,6 +20,7 @@ const NAMES: &[&str] = &[
     LOCK,
     META,
     OBJECTS,
+    RESTORED,
     SECURITY,
     STORE_ID,
     "absent",

@@ -21,6 +21,8 @@ pub const MOVED: &str = "moved";
 /// 1 if the file system may be served only with authentication.
 #[doc(hidden)]
 pub const AUTHENTICATION_REQUIRED: &str = "authentication_required";
+/// 1 if the member list may lack revocations, until a start has suspended its members.
+pub const MEMBERS_RESTORED: &str = "members_restored";
 /// 1 once a server that records the lookups of sessions has started.
 pub const RECORDS_LOOKUPS: &str = "records_lookups";
 /// The last leader epoch that kept path records.

@@ -61,11 +61,14 @@ pub enum Syntax {
         #[command(flatten)]
         data: Data,
     },
-    /// Restore the access of members whose files were missing
+    /// Restore the access of suspended members
     Readmit {
         /// The suspended members to readmit [default: only list them]
         #[arg(value_name = "NAME")]
         names: Vec<String>,
+        /// Readmit all of them
+        #[arg(long, conflicts_with = "names")]
+        all: bool,
         /// The data directory.
         #[command(flatten)]
         data: Data,
@@ -155,7 +158,8 @@ impl Syntax {
                 Some(user) => (Action::RevokeUser(user), data),
                 None => (Action::Revoke { name: name.unwrap_or_default() }, data),
             },
-            Syntax::Readmit { names, data } => (Action::Readmit(names), data),
+            Syntax::Readmit { all: true, data, .. } => (Action::ReadmitAll, data),
+            Syntax::Readmit { names, data, .. } => (Action::Readmit(names), data),
         };
         let data = data.or_else(|| Some(PathBuf::from(DEFAULT_DATA)).filter(|path| path.is_dir()));
         Ok(Command { data: data.ok_or("--data DIR is missing, see dfs-server --help")?, act })

@@ -52,7 +52,7 @@ impl Arguments {
             Arguments::Revoke { name, data } => {
                 Syntax::Revoke { name: Some(name), user: None, data }
             }
-            Arguments::Readmit { names, data } => Syntax::Readmit { names, data },
+            Arguments::Readmit { names, data } => Syntax::Readmit { names, all: false, data },
         };
         syntax.into_command()
     }

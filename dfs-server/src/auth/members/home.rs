@@ -37,6 +37,15 @@ impl InMetadata {
         Ok(!self.rows.member_rows()?.contains(&self.stamp()?))
     }
 
+    /// Whether a KDC or an external CA has authenticated a member, under any CA of this server.
+    pub(crate) fn has_external(&self) -> Result<bool> {
+        let is_external = |(key, value): &(Vec<u8>, Vec<u8>)| {
+            key.len() > self.authority.0.len()
+                && Member::decode("", value).is_some_and(|it| it.is_external() && !it.revoked)
+        };
+        Ok(self.rows.member_rows()?.iter().any(is_external))
+    }
+
     /// The row without a name, which shows that there is a list, and since which upgrade.
     fn stamp(&self) -> Result<(Vec<u8>, Vec<u8>)> {
         let epoch = self.rows.upgrade_epoch()?.map(u64::to_be_bytes);

@@ -10,11 +10,13 @@ mod home;
 mod merge;
 mod pending;
 mod record;
+mod restored;
 mod users;
 
 pub(crate) use home::{Home, InMetadata, wait_on};
 pub(crate) use merge::List;
 pub use record::Member;
+pub(crate) use restored::RestoreMarker;
 pub(crate) use users::UserRevocation;
 
 use super::member_watch::MemberWatch;
@@ -26,6 +28,7 @@ use dfs_proto::v1::Rights;
 use parking_lot::Mutex;
 use pending::PendingRevocations;
 use record::{InvitationRecord, text};
+use restored::NEW_USERS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -43,6 +46,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 pub struct Members {
     copy: CopyDir,
     pending: PendingRevocations,
+    restored: RestoreMarker,
     link: Arc<Mutex<Link>>,
     /// The list as of the last merge or change; `None` without a home.
     known: Arc<Mutex<Option<List>>>,
@@ -64,6 +68,7 @@ impl Members {
         Members {
             copy: CopyDir(directory.join("members")),
             pending: PendingRevocations::of(directory),
+            restored: RestoreMarker::of(directory),
             link: Arc::default(),
             known: Arc::default(),
         }
@@ -255,6 +260,7 @@ impl Members {
 
     /// Revokes a member. Fails with `NotFound`.
     pub fn revoke(&self, name: &str) -> Result<()> {
+        require!(name != NEW_USERS, Invalid, "'{name}' is not a member: leave it suspended");
         let member = match self.find(name) {
             Ok(Some(member)) if member.is_name_server && !member.is_invited() => {
                 let text = format!("the name server '{name}' has the key of the CA for good");
@@ -278,7 +284,7 @@ impl Members {
         self.put(&member.tombstone())
     }
 
-    /// The names of the members that were revoked only because their files were missing.
+    /// The names of the members that were suspended, by a restore or for a missing file.
     pub(super) fn suspended(&self) -> Result<Vec<String>> {
         Ok(self.names()?.into_iter().filter(|name| self.is_suspended(name)).collect())
     }
@@ -355,6 +361,7 @@ impl Members {
                 format!("'{name}' is already a member: revoke it first, or choose another name");
             return Err(FsError::new(Code::Exists, text));
         }
+        self.restored.exempt(&member)?;
         self.put(&member.succeeding(former.as_ref()))
     }
 
@@ -380,6 +387,9 @@ impl Members {
                 "belongs to a revoked user: `dfs-server invite NAME --certified --as USER` \
                  restores access",
             ),
+            None if self.is_suspended(NEW_USERS) => {
+                refused(&format!("is new, and needs `dfs-server readmit {NEW_USERS}`"))
+            }
             None if is_name(name) => {
                 let rights = Rights { user: user.into(), ..Rights::default() };
                 Ok(Member { name: name.into(), rights, ..Member::default() }

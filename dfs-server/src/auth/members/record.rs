@@ -56,7 +56,7 @@ pub struct Member {
     /// identify old records of an earlier release, which have no position.
     #[serde(default)]
     pub(super) retired: Vec<String>,
-    /// The former record, if access was revoked only because the member's file was missing.
+    /// The former record, if a restore or a missing file has revoked the access.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) suspended: Option<Box<Member>>,
 }

@@ -2,7 +2,7 @@ use super::*;
 use dfs_tls::Pin;
 use std::fs;
 
-fn members() -> (tempfile::TempDir, Members) {
+pub(super) fn members() -> (tempfile::TempDir, Members) {
     let directory = tempfile::tempdir().unwrap();
     let members = Members::new(directory.path());
     members.make().unwrap();
@@ -115,7 +115,7 @@ fn principal_follows_its_mapping_unless_it_was_given_a_user() {
 }
 
 #[derive(Clone, Debug, Default)]
-struct InMemory(Arc<Mutex<List>>);
+pub(super) struct InMemory(Arc<Mutex<List>>);
 
 impl Home for InMemory {
     fn load(&self) -> Result<List> {

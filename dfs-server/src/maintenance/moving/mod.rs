@@ -3,16 +3,17 @@
 //! The destination gets all of it or nothing, so a failed move can be repeated. The source keeps
 //! its rows and is marked as moved: a server on that stale copy would fork the file system.
 
+use super::restore::SUSPENSION;
 use crate::auth::{conversion, requirement};
 use crate::cluster::other_stores;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
-use crate::storage::metadata::number_names::{DATABASE_HOME, HOME, MOVED};
-use crate::storage::metadata::{self, MetaStore, PostgresStore, Read, SqliteStore};
+use crate::storage::metadata::number_names::{DATABASE_HOME, HOME, MEMBERS_RESTORED, MOVED};
+use crate::storage::metadata::{self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore};
 use crate::storage::offline::{mark, mark_directory, open_unused};
 use dfs_core::data_dir::{LOCK, LOST_FOUND};
 use dfs_core::identity::FileSystemId;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Result, Seq};
 use std::fs;
 use std::path::Path;
 
@@ -27,6 +28,10 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
     if data.is_secured()? {
         // The name servers of the database have other data directories.
         requirement::record_in_directory(&data)?;
+        if data.path().join(datadir::RESTORED).exists() {
+            mark_directory(&data, MEMBERS_RESTORED, true)?;
+            datadir::unmark_restored(data.path())?;
+        }
     }
     metadata::open(&data.meta_db())?.finish()?;
     let source = SqliteStore::open(&data.meta_db())?;
@@ -44,6 +49,9 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
         if source.number(HOME)? == Some(DATABASE_HOME) {
             // This is a copy of a database, which may have had later changes.
             mark(&source, source.epoch()?, seq, HOME, false)?;
+        }
+        if was_moved && requirement::is_recorded(&source)? {
+            mark(&source, source.epoch()?, source.last_commit()?, MEMBERS_RESTORED, true)?;
         }
         target.import(&source)?;
     } else if was_moved && there.cookie_key == found.cookie_key && !is_moved(&target)? {
@@ -99,8 +107,16 @@ pub fn from_database(url: &str, data: &Path) -> Result<String> {
 
 /// Lets servers use the source of a move again: a data directory, or a connection string.
 pub fn reactivate(source: &str) -> Result<String> {
+    let suspends;
     if Path::new(source).is_dir() || !source.contains(['=', ':']) {
         let data = open_existing(Path::new(source))?;
+        let store = metadata::open(&data.meta_db())?;
+        suspends = is_moved(&store)? && data.is_secured()?;
+        store.finish()?;
+        drop(store);
+        if suspends {
+            datadir::mark_restored(data.path())?;
+        }
         conversion::undo(&data)?;
         mark_directory(&data, MOVED, false)?;
     } else {
@@ -108,9 +124,16 @@ pub fn reactivate(source: &str) -> Result<String> {
         if !is_moved(&store)? {
             return Ok("the metadata was not moved; nothing was changed\n".into());
         }
-        mark(&store, store.raise_epoch()?, store.last_commit()?, MOVED, false)?;
+        suspends = requirement::is_recorded(&store)?;
+        let epoch = store.raise_epoch()?;
+        let numbers = [(MOVED.into(), 0)].into_iter();
+        let numbers = numbers.chain(suspends.then(|| (MEMBERS_RESTORED.into(), 1))).collect();
+        let (seq, batch) = (Seq(store.last_commit()?.0 + 1), Batch { numbers, ..Batch::default() });
+        store.commit(epoch, seq, &batch, Durability::Strict)?;
+        store.finish()?;
     }
-    Ok("the metadata can be served again; it lacks all changes since the move\n".into())
+    let members = if suspends { format!("{SUSPENSION}\n") } else { String::new() };
+    Ok(format!("the metadata can be served again; it lacks all changes since the move\n{members}"))
 }
 
 /// Fails with `Invalid` if this metadata is the source of a move.

@@ -106,3 +106,27 @@ fn failed_move_changes_nothing_and_can_be_repeated() {
     from_database(&url, &new).unwrap();
     suite::assert_equal(&open(&one), &open(&new));
 }
+
+#[test]
+#[ignore = "requires PostgreSQL"]
+fn regression_outdated_member_list_is_marked_wherever_it_is_served() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let [old, new] = ["old", "new"].map(|it| directory.path().join(it));
+    let [first, second, third] = [(); 3].map(|()| server.database());
+    let is_marked = |url| PostgresStore::open(url).unwrap().number(MEMBERS_RESTORED) == Ok(Some(1));
+    file_system(&old);
+    DataDir::open(&old).unwrap().set_secured().unwrap();
+    to_database(&old, &first).unwrap();
+    from_database(&first, &new).unwrap();
+    assert!(!is_marked(&first) && !new.join(datadir::RESTORED).exists());
+    assert!(reactivate(&first).unwrap().contains("readmit") && is_marked(&first));
+
+    DataDir::open(&new).unwrap().set_secured().unwrap();
+    datadir::mark_restored(&new).unwrap();
+    to_database(&new, &second).unwrap();
+    assert!(is_marked(&second) && !new.join(datadir::RESTORED).exists());
+    to_database(&old, &third).unwrap();
+    assert!(is_marked(&third));
+    reactivate(old.to_str().unwrap()).unwrap();
+    assert!(old.join(datadir::RESTORED).exists());
+}
