@@ -99,7 +99,10 @@ fn backup_of_a_server_with_a_bucket_needs_no_bucket() {
         site.sh(&server, "rm -r data/objects/?? data/bucket.db*");
         server.start();
         site.fails(&server, &format!("dfs backup {URL} --key-file key"), "a prefix of its own");
-        site.sh(&server, "dfs backup local; dfs backup s3://test/plain");
+        site.fails(&server, "dfs backup s3://test/plain", "--unencrypted");
+        assert!(site.s3.keys("plain/").is_empty());
+        site.sh(&server, "dfs backup local; dfs backup s3://test/plain --unencrypted");
+        site.fails(&server, "dfs backup s3://test/plain", "--unencrypted");
         site.fails(&server, "dfs backup s3://test/plain --key-file key", "is not encrypted");
         site.sh(&server, "dfs restore local one; dfs restore s3://test/plain two");
         for name in ["one", "two"] {

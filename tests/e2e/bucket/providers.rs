@@ -65,7 +65,7 @@ fn permanent_refusal_is_an_error_with_the_reason_of_the_provider() {
         let server = site.server("data").start();
         until_copied(&server);
         site.gateway.set(Mode::Refuse(400, "QuotaExceeded"));
-        site.fails(&server, "dfs backup s3://test/backup", REASON);
+        site.fails(&server, "dfs backup s3://test/backup --key-file key", REASON);
         // The gateway closes the connections that were open, which is an outage at first.
         let is_reported = format!("! dfs health >health && grep '{REASON}' health");
         site.sh(&server, &format!("dfs mkdir /new; until {is_reported}; do sleep 0.2; done"));

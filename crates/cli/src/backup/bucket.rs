@@ -85,7 +85,12 @@ impl Target {
             let text = "holds the data of a server; a backup needs a prefix of its own";
             return Err(Failure::new(self.bucket.location(), text));
         }
-        let is_secured = client.admin().status().await?.secured;
+        let status = client.admin().status().await?;
+        if status.encrypted && self.key_file.is_none() && !options.unencrypted {
+            let text = "the backup would not be encrypted, but the server's own bucket is";
+            let hint = "pass --key-file with a new prefix, or accept that with --unencrypted";
+            return Err(Failure::new(self.bucket.location(), text).hint(hint));
+        }
         let owner = next_owner(found.as_ref()).await?;
         let mut snapshot = client.maintenance().snapshot().await?;
         let files = std::mem::take(&mut snapshot.files);
@@ -116,7 +121,7 @@ impl Target {
         (generation.start, generation.seq, generation.defects) =
             (position.start, position.seq, defects);
         // A backup that required authentication never stops requiring it.
-        generation.is_secured = is_secured || previous.is_some_and(|it| it.is_secured);
+        generation.is_secured = status.secured || previous.is_some_and(|it| it.is_secured);
         update.commit(generation).await
     }
 

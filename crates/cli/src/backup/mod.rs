@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 
 /// The options that apply only to an update.
-const UPDATE_OPTIONS: [&str; 4] = ["repair", "force", "bwlimit", "RetentionArgs"];
+const UPDATE_OPTIONS: [&str; 5] = ["repair", "force", "unencrypted", "bwlimit", "RetentionArgs"];
 
 /// `dfs backup`
 #[derive(Clone, Debug, Args)]
@@ -63,6 +63,9 @@ pub struct Backup {
     /// With a bucket: the file with its encryption key
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
+    /// With a bucket: allow a backup without a key, although the server encrypts its own bucket
+    #[arg(long, conflicts_with = "key_file")]
+    pub unencrypted: bool,
     #[command(flatten)]
     pub keep: RetentionArgs,
 }

@@ -65,6 +65,7 @@ pub(crate) mod views;
 pub use compat::*;
 
 use crate::clock::Clock;
+use crate::storage::metadata::number_names::BUCKET_KEY;
 use crate::storage::metadata::records::Point;
 use crate::storage::metadata::{Batch, Durability, MetaStore};
 use crate::storage::objects::Objects;
@@ -277,6 +278,7 @@ impl NameServer {
             root_squash: self.state.settings.root_squash,
             recovering,
             read_only: self.history.may_change().is_err(),
+            encrypted: self.store.number(BUCKET_KEY)?.is_some_and(|key| key != 0),
             total_bytes: space.total,
             available_bytes: self.state.usable(&space),
             inodes: self.store.inodes()?,
