@@ -1,13 +1,14 @@
-"""Checks that programs written for the last release's public Rust API compile with the work tree.
+"""Checks that programs written for the last release's Rust library compile with the work tree.
 
     scripts/test api                                       compare the work tree with the release
     REWRITE=1 scripts/test api                             also update additions.txt
     python3 -B tests/surface/api/check.py --record COMMIT  store COMMIT as the release
 
-The rustdoc JSON of the workspace is reduced to one line per path, field, variant, method and trait
-implementation. The work tree must have every line of release.txt.xz. There are no exemptions: keep
-the old item as deprecated code, and the old name of a type as a `pub use`. All other lines must be
-in additions.txt, so that a reviewer sees what the next release will promise.
+Only `dfs-library` and the types that it exposes count. All other Rust names may change.
+
+The rustdoc JSON is reduced to one line per path, field, variant, method and trait implementation.
+The work tree must have every line of release.txt.xz. All other lines must be in additions.txt, so
+that a reviewer sees what the next release will promise.
 
 A new field, variant or required trait member is a break if it invalidates a literal, a `match` or
 an `impl`. Make a new type `#[non_exhaustive]` if it may grow. Generated protocol messages may grow.
@@ -34,12 +35,11 @@ ROOT = HERE.parents[2]
 RELEASE = HERE / "release.txt.xz"
 ADDITIONS = HERE / "additions.txt"
 TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
-# The API of these crates is only what other crates re-export.
-INTERNAL_CRATES = ("dfs_nameserver",)
+LIBRARY = "dfs_library"
 
 
-def document(tree: Path, output: Path) -> Surface:
-    """Return the API of the libraries that other crates can depend on.
+def document(tree: Path, output: Path, library: str = LIBRARY) -> Surface:
+    """Return the API of one library of a workspace.
 
     Each tree needs its own `output`, or cargo mistakes another tree's crates for its own.
     """
@@ -67,7 +67,7 @@ def document(tree: Path, output: Path) -> Surface:
     documents: dict[str, Json] = {
         name: json.loads((listings / f"{name}.json").read_bytes()) for name in libraries
     }
-    return Surface(documents, [name for name in libraries if name not in INTERNAL_CRATES])
+    return Surface(documents, [library])
 
 
 def compiler() -> str:
@@ -102,7 +102,8 @@ def finds_planted_changes() -> bool:
         for name, text in (planted.WORKSPACE | files).items():
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             (tree / name).write_text(text)
-        return listing.from_text(listing.to_text(document(tree, tree / "target").lines(release)))
+        surface = document(tree, tree / "target", "p")
+        return listing.from_text(listing.to_text(surface.lines(release)))
 
     release = lines(planted.BEFORE, planted.RELEASED_HIDDEN)
     breaks, additions = listing.compare(release, lines(planted.AFTER, release))

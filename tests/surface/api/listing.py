@@ -37,6 +37,6 @@ def compare(release: set[Line], current: set[Line]) -> tuple[set[Line], set[Line
     breaks = {
         (subject, was)
         for subject, was in release - current
-        if not any(other == subject and satisfies(now, was) for other, now in additions)
+        if not any(satisfies(other, subject) and satisfies(now, was) for other, now in additions)
     }
     return breaks, additions

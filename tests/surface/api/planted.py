@@ -27,7 +27,7 @@ pub mod moved {
 
 BEFORE = {
     "messages.rs": "pub struct Message { pub a: u8 } pub enum Oneof { A }",
-    "n/src/lib.rs": "",
+    "n/src/lib.rs": "pub struct Part { pub a: u8 } pub fn internal() {}",
     "src/lib.rs": MOVED
     + """
 include!(concat!(env!("OUT_DIR"), "/messages.rs"));
@@ -47,6 +47,7 @@ impl Old {
 }
 mod unnamed { pub enum Exported {} }
 pub fn takes_exported(a: unnamed::Exported) {}
+pub struct Whole { pub part: dfs_nameserver::Part }
 
 pub struct NewField { pub a: u8 }
 pub struct NewPrivateField { pub a: u8 }
@@ -68,7 +69,8 @@ RELEASED_HIDDEN = {("p::removed", "fn()")}
 
 AFTER = {
     "messages.rs": "pub struct Message { pub a: u8, pub b: u8 } pub enum Oneof { A, B }",
-    "n/src/lib.rs": MOVED + "pub mod timers { #[derive(Clone)] pub struct Timer; }",
+    "n/src/lib.rs": MOVED
+    + "pub mod timers { #[derive(Clone)] pub struct Timer; } pub struct Part { pub a: u16 }",
     "src/lib.rs": """
 include!(concat!(env!("OUT_DIR"), "/messages.rs"));
 pub use dfs_nameserver::moved;
@@ -89,6 +91,7 @@ impl New {
 }
 pub enum Exported {}
 pub fn takes_exported(a: Exported) {}
+pub struct Whole { pub part: dfs_nameserver::Part }
 
 pub struct NewField { pub a: u8, pub b: u8 }
 pub struct NewPrivateField { pub a: u8, b: u8 }
@@ -109,6 +112,7 @@ pub trait NewDefault { fn a() {} fn b() {} }
 BROKEN = {
     "<p::Old as core::clone::Clone>",
     "<p::Shared as core::marker::Sync>",
+    "_::Part::a",
     "p::Borrowed<'_>::removed",
     "p::Kind",
     "p::Kind::Removed",

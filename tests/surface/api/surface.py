@@ -137,17 +137,34 @@ class Surface:
         markers = {line for line in lines if line[1].startswith(HIDDEN)}
         hidden = self.hidden | {subject for subject, _ in markers}
         internal = hidden - {subject for subject, _ in release} | {UNNAMED.removesuffix("::")}
-        return {line for line in lines - markers if internal.isdisjoint(prefixes(line[0]))}
+        public = {line for line in lines - markers if internal.isdisjoint(prefixes(line[0]))}
+        return set(self.with_unnamed_types(public, names))
+
+    def with_unnamed_types(self, lines: set[Line], names: dict[Key, str]) -> Iterator[Line]:
+        """Yield `lines`, and the fields and variants of the types without a path that they use."""
+
+        def shorten(text: str) -> str:
+            return re.sub(rf"\b{UNNAMED}(?:[a-z0-9_]+::)+(?=[A-Z])", UNNAMED, text)
+
+        pending, listed = list(lines), set[str]()
+        while pending:
+            subject, fact = pending.pop()
+            yield shorten(subject), shorten(fact)
+            for path in set(re.findall(rf"\b{UNNAMED}(\w+(?:::\w+)*)", fact)) - listed:
+                listed.add(path)
+                if ("type", path) in self.items:
+                    crate, item = self.items["type", path]
+                    found = declarations(crate, self.syntax(crate, names), UNNAMED + path, item)
+                    pending += (line for line in found if line[1] != HIDDEN)
 
     def syntax(self, crate: Crate, names: dict[Key, str]) -> Syntax:
         """Return a printer that refers to types by their entries in `names`."""
 
         def name_of(reference: Json) -> str:
             definition = crate.definition(reference["id"]) or ("type", reference["path"])
-            first, last = definition[1].split("::")[0], definition[1].split("::")[-1]
             # A type without a public path can move freely within the workspace.
-            is_ours = ("type", first) in self.items
-            return names.get(definition, UNNAMED + last) if is_ours else definition[1]
+            is_ours = ("type", definition[1].split("::")[0]) in self.items
+            return names.get(definition, UNNAMED + definition[1]) if is_ours else definition[1]
 
         return Syntax(name_of)
 
