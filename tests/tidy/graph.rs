@@ -9,7 +9,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("proto", &["dfs-core"]),
     ("crates/threads", &[]),
     ("crates/private", &[]),
-    ("crates/logs", &["dfs-private"]),
+    ("crates/logs", &["dfs-core", "dfs-private"]),
     ("crates/metrics", &[]),
     ("crates/krb5", &["dfs-core"]),
     ("crates/oracle", &["dfs-core"]),

@@ -27,6 +27,7 @@ use command::{
     cache, cat, health, holders, login, ls, maintenance, manual, names, permissions, quota,
     recovered, space, stat, status, stores, sync, top, transfer, watch, who_has, why,
 };
+use dfs_core::text::{quote, quote_path};
 use dfs_paths::address::Source;
 use dfs_paths::client::{Bandwidth, Client};
 use dfs_paths::failure::{Context, Failure, Result};
@@ -75,6 +76,7 @@ fn run() -> Result<()> {
             return if error.use_stderr() { Err(Failure::Usage) } else { Ok(()) };
         }
     };
+    dfs_paths::text::set_scope_options(scope_options(&cli));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.about("runtime")?;
     let result = runtime.block_on(async {
@@ -86,6 +88,13 @@ fn run() -> Result<()> {
     });
     runtime.shutdown_timeout(CLEANUP_TIMEOUT);
     result
+}
+
+/// The options without which a printed command would act on another server or cache.
+fn scope_options(cli: &Cli) -> String {
+    let cache = if let Command::Recovered(args) = &cli.command { &args.cache } else { &None };
+    let cache = cache.iter().map(|dir| format!(" --cache {}", quote_path(dir)));
+    cli.server.iter().map(|server| format!(" --server {}", quote(server))).chain(cache).collect()
 }
 
 /// Returns the parsed arguments and the name of the subcommand.

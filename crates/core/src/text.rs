@@ -1,7 +1,8 @@
 //! Text files as editors save them: with or without a byte order mark (BOM), with any line ending.
-//! Also the escaping of text for terminals.
+//! Also the escaping of names for terminals and logs, and their quoting for shells.
 
 use std::borrow::Cow;
+use std::ffi::OsStr;
 use std::fmt::Write;
 
 /// The byte order mark in UTF-8.
@@ -56,9 +57,52 @@ pub fn escape(name: &[u8]) -> Cow<'_, str> {
     Cow::Owned(safe)
 }
 
+/// Like [`escape`] for one line of JSON, whose value stays the same. JSON encoders escape only the
+/// characters below U+0020.
+pub fn escape_json(line: &str) -> String {
+    let mut safe = String::with_capacity(line.len());
+    for c in line.chars() {
+        match is_harmful(c) {
+            true => safe += &format!("\\u{:04x}", u32::from(c)),
+            false => safe.push(c),
+        }
+    }
+    safe
+}
+
+/// Whether a character can end a line, control a terminal or reorder the text around it.
 fn is_harmful(c: char) -> bool {
     c.is_control()
-        || matches!(c, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+        || matches!(c, '\u{61C}' | '\u{200E}' | '\u{200F}')
+        || matches!(c, '\u{2028}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Quotes an argument of a printed command, so that a shell reads back the same bytes.
+///
+/// The result has nothing that [`escape`] would replace: such a word is written as `$'…'`. `shlex`
+/// would print control characters as they are.
+pub fn quote(word: impl AsRef<OsStr>) -> String {
+    let word = word.as_ref().as_encoded_bytes();
+    let is_plain = |c: char| c.is_alphanumeric() || "_-./:@+,".contains(c);
+    match escape(word) {
+        Cow::Borrowed(text) if !text.is_empty() && text.chars().all(is_plain) => text.to_owned(),
+        Cow::Borrowed(text) => format!("'{}'", text.replace('\'', r"'\''")),
+        Cow::Owned(_) => {
+            let protected = word.iter().flat_map(|byte| match byte {
+                b'\\' => br"\\".as_slice(),
+                // History expansion does not understand `\'`.
+                b'\'' => br"\047",
+                byte => std::slice::from_ref(byte),
+            });
+            format!("$'{}'", escape(&Vec::from_iter(protected.copied())))
+        }
+    }
+}
+
+/// Like [`quote`] for a path, which must not be read as an option.
+pub fn quote_path(path: impl AsRef<OsStr>) -> String {
+    let start = if path.as_ref().as_encoded_bytes().starts_with(b"-") { "./" } else { "" };
+    format!("{start}{}", quote(path))
 }
 
 /// Like [`normalize`], with U+FFFD for bytes that are not UTF-8.
@@ -85,6 +129,20 @@ fn from_utf16(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn word_is_quoted_only_as_far_as_needed() {
+        for (word, quoted) in [
+            ("/srv/März_1.txt", "/srv/März_1.txt"),
+            ("", "''"),
+            ("~/a b*", "'~/a b*'"),
+            ("it's", r"'it'\''s'"),
+            ("a\\'\n\u{1b}1", r"$'a\\\047\n\0331'"),
+        ] {
+            assert_eq!(quote(word), quoted);
+        }
+        assert_eq!([quote_path("-r"), quote_path("- r")], ["./-r", "./'- r'"]);
+    }
 
     #[test]
     fn text_is_the_same_however_it_was_saved() {

@@ -1,5 +1,6 @@
 //! The format of log lines.
 
+use dfs_core::text;
 use std::str::FromStr;
 
 /// The format of log lines.
@@ -25,6 +26,16 @@ impl FromStr for Format {
 }
 
 impl Format {
+    /// Renders one event as exactly one line, which cannot control a terminal. Any field may hold a
+    /// name from a client.
+    pub(crate) fn escape(self, event: &[u8]) -> String {
+        let event = event.strip_suffix(b"\n").unwrap_or(event);
+        match self {
+            Format::Text => format!("{}\n", text::escape(event)),
+            Format::Json => text::escape_json(&String::from_utf8_lossy(event)) + "\n",
+        }
+    }
+
     /// Splits a line after its timestamp, which comes first in both formats.
     pub(crate) fn split(self, line: &str) -> (&str, &str) {
         let separator = if self == Format::Json { ',' } else { ' ' };
@@ -39,4 +50,10 @@ impl Format {
             Format::Json => format!("{time},\"repeated\":{count},\"minutes\":{minutes},{rest}\n"),
         }
     }
+}
+
+#[test]
+fn json_line_has_no_control_character() {
+    let line = Format::Json.escape("{\"a\":\"ä\\n\u{9b}\u{7f}\u{2028}\"}\n".as_bytes());
+    assert_eq!(line, "{\"a\":\"ä\\n\\u009b\\u007f\\u2028\"}\n");
 }

@@ -112,8 +112,8 @@ impl MakeWriter<'_> for &'static Sink {
 impl Write for Line {
     /// Each call receives a whole line.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = self.sink.format.escape(line);
         let state = &mut *self.sink.state();
-        let text = String::from_utf8_lossy(line);
         let lines = state.repeats.filter(Instant::now(), self.level <= Level::WARN, &text);
         match &mut state.file {
             Some(file) => file.write_all(lines.as_bytes())?,
@@ -142,17 +142,19 @@ mod tests {
     }
 
     #[test]
-    fn moved_log_file_is_recreated_on_reopen() {
+    fn log_file_has_one_line_per_event_and_is_recreated_on_reopen() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         start(crate::filter("info", &["dfs_logs"]).unwrap(), Some(&path)).unwrap();
-        tracing::info!("one");
+        tracing::info!(name = %"a\nERROR \u{1b}[31m\u{202e}", "one\r");
         std::fs::rename(&path, dir.path().join("moved")).unwrap();
         tracing::info!("two");
         reopen();
         (0..3).for_each(|_| tracing::warn!("three"));
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
         assert!(read("moved").contains("one") && read("moved").contains("two"));
+        assert!(read("moved").contains(r"one\r name=a\nERROR \033[31m\342\200\256"));
+        assert_eq!(read("moved").lines().count(), 2);
         assert!(!read("log").contains("two"));
         assert_eq!(read("log").matches("three").count(), 1);
     }

@@ -58,13 +58,14 @@ impl Failure {
 
     /// An error without a subject.
     pub fn line(line: impl Into<String>) -> Failure {
-        let message = Message { line: line.into(), hint: None, is_fatal: false, code: FAILED };
+        let message = Message { line: one_line(line), hint: None, is_fatal: false, code: FAILED };
         Failure::Message(Box::new(message))
     }
 
     /// The command line is wrong.
     pub fn usage(line: impl Into<String>) -> Failure {
-        let message = Message { line: line.into(), hint: None, is_fatal: true, code: USAGE_ERROR };
+        let message =
+            Message { line: one_line(line), hint: None, is_fatal: true, code: USAGE_ERROR };
         Failure::Message(Box::new(message))
     }
 
@@ -77,8 +78,8 @@ impl Failure {
                 let Some(there) = mounts::source_at(&mounts::table(), Path::new(&subject)) else {
                     return failure;
                 };
-                let path = crate::text::safe(&there.here);
-                failure.hint(format!("absolute paths are those on the server: try /{path}"))
+                let path = TreePath::new(&there.here, b"").quoted_absolute();
+                failure.hint(format!("absolute paths are those on the server: try {path}"))
             }
             Code::Unavailable => failure.fatal().hint("`dfs health` checks the server"),
             Code::TooOld => failure.fatal().hint("dfs and dfs-server have different versions"),
@@ -121,7 +122,7 @@ impl Failure {
     /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Failure {
         if let Failure::Message(message) = &mut self {
-            message.hint = Some(hint.into());
+            message.hint = Some(one_line(hint));
         }
         self
     }
@@ -202,6 +203,11 @@ impl<T> Context<T> for dfs_core::Result<T> {
     fn about(self, subject: impl fmt::Display) -> Result<T> {
         self.map_err(|error| Failure::of_server(subject, &error))
     }
+}
+
+/// Escapes a message, which may quote names from other clients and may end up in a log.
+fn one_line(message: impl Into<String>) -> String {
+    text::safe(message.into().as_bytes()).into_owned()
 }
 
 /// The text of the error code, plus the server's message unless the code is self-explanatory.
@@ -309,6 +315,8 @@ mod tests {
         let failure = Failure::of_server("a", &FsError::new(Code::Unavailable, "reset"));
         assert!(failure.text().starts_with("dfs: a: server does not answer\nhint: "));
         assert!(failure.is_fatal());
+        let failure = Failure::new("a\nb", "\x1b[0m").hint("c\rd");
+        assert_eq!(failure.text(), "dfs: a\\nb: \\033[0m\nhint: c\\rd\n");
     }
 
     #[test]

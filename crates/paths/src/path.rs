@@ -1,7 +1,9 @@
 //! Paths on the server, both as the user wrote them and in normalized form.
 
 use dfs_proto::v1::{Place, place};
+use std::ffi::OsStr;
 use std::fmt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 /// A path on the server. Symbolic links are never followed, so `..` is resolved lexically.
@@ -63,6 +65,16 @@ impl TreePath {
     /// From the root of the tree, with a leading slash.
     pub fn absolute(&self) -> Vec<u8> {
         [b"/", self.full.as_slice()].concat()
+    }
+
+    /// The path as written, as an argument of a printed command.
+    pub fn quoted(&self) -> String {
+        dfs_core::text::quote_path(OsStr::from_bytes(&self.written))
+    }
+
+    /// The absolute path, as an argument of a printed command.
+    pub fn quoted_absolute(&self) -> String {
+        dfs_core::text::quote(OsStr::from_bytes(&self.absolute()))
     }
 
     /// The last component after normalization; empty for the root.

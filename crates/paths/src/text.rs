@@ -4,7 +4,22 @@ use dfs_core::time::Timestamp;
 use std::borrow::Cow;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
+
+/// The quoted options that select the server and the cache of this process, each after a space.
+static SCOPE_OPTIONS: OnceLock<String> = OnceLock::new();
+
+/// Sets the options that [`command`] repeats. Only the first call has an effect.
+pub fn set_scope_options(options: String) {
+    SCOPE_OPTIONS.get_or_init(|| options);
+}
+
+/// A `dfs` command for the user to paste. It acts on the same server as this process. Each name in
+/// `arguments` must be [quoted](dfs_core::text::quote).
+pub fn command(arguments: &str) -> String {
+    format!("dfs {arguments}{}", SCOPE_OPTIONS.get().map_or("", String::as_str))
+}
 
 /// Escapes a name so that it cannot control the terminal. Control characters, bidirectional marks
 /// and invalid UTF-8 become C escapes (`\n`, `\033`).

@@ -24,6 +24,7 @@ mod step;
 
 pub use daemon::Daemon;
 use dfs_core::sync::Direction;
+use dfs_core::text::quote;
 use dfs_paths::address::Source;
 use dfs_paths::client::Bandwidth;
 use dfs_paths::failure::{Failure, Result, listen};
@@ -37,6 +38,7 @@ use state::dir::StateDir;
 use state::journal::Journal;
 use state::report::Decision;
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::signal::unix::SignalKind;
@@ -108,13 +110,13 @@ pub fn is_known(source: &Source, dir: &Path) -> bool {
 
 /// Refuses a `--remote` that looks like `SERVER:/PATH`.
 fn refuse_address(remote: &OsStr) -> Result<()> {
-    let remote = remote.to_string_lossy();
-    match remote.split_once(":/").filter(|(server, _)| !server.contains('/')) {
-        Some((server, path)) => Err(Failure::usage("--remote takes a path without a server").hint(
-            format!("write --server {server} --remote /{path}, or ./{remote} for that path"),
-        )),
-        None => Ok(()),
-    }
+    let bytes = remote.as_bytes();
+    let colon = bytes.windows(2).position(|pair| pair == b":/");
+    let Some(at) = colon.filter(|at| !bytes[..*at].contains(&b'/')) else { return Ok(()) };
+    let [server, path, whole] =
+        [&bytes[..at], &bytes[at + 1..], bytes].map(|it| quote(OsStr::from_bytes(it)));
+    let hint = format!("write --server {server} --remote {path}, or ./{whole} for that path");
+    Err(Failure::usage("--remote takes a path without a server").hint(hint))
 }
 
 /// Refuses to answer a daemon whose server or remote directory is not the one that the user names.

@@ -24,7 +24,9 @@ fn open(dir: &Path) -> Result<(Arc<Root>, Retention)> {
     if !root.work_path("").is_dir() {
         let failure = Failure::new(text::shown(dir), "is not a synced directory");
         return Err(match root.path.ancestors().find(|top| top.join(WORK_DIR).is_dir()) {
-            Some(top) => failure.hint(format!("name the top directory, {}", text::shown(top))),
+            Some(top) => {
+                failure.hint(format!("name the top directory, {}", dfs_core::text::quote_path(top)))
+            }
             None => failure,
         });
     }

@@ -70,6 +70,7 @@ impl Audit {
         }
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let line = json!({ "time": time.as_secs_f64(), "event": event, "who": who, "what": what });
+        let line = dfs_core::text::escape_json(&line.to_string());
         let written =
             self.file().and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
         if let Err(error) = written {

@@ -11,7 +11,7 @@ use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, enrollment, invitation,
 use super::{missing_path, now, owner, tokens};
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
-use dfs_core::text::escape;
+use dfs_core::text::{escape, quote, quote_path};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin};
@@ -148,7 +148,7 @@ impl Command {
         let members = Members::new(&self.directory()?);
         Ok(match &self.act {
             Action::Revoke { name } => members.remaining_after(name)?.map(|(user, names)| {
-                let (user, names) = (escape(user.as_bytes()), names.join(", "));
+                let (user, names) = (quote(user), names.join(", "));
                 format!(
                     "{user} still has access through: {names}; \
                      `dfs-server revoke --user {user}` revokes all"
@@ -261,7 +261,8 @@ impl Command {
                 return Err(disk::failed(format_args!("read {}", directory.display()), &error));
             }
             Err(_) if self.data.is_dir() => format!(
-                "{data} is not secured: `dfs-server secure --data {data}` enables authentication"
+                "{data} is not secured: `dfs-server secure --data {}` enables authentication",
+                quote_path(&self.data)
             ),
             Err(_) => format!("the data directory {data} does not exist"),
         };
@@ -274,7 +275,7 @@ fn check_owners(directory: &Path) -> Result<()> {
     let members = directory.join("members");
     match (directory.metadata(), members.metadata()) {
         (Ok(outer), Ok(inner)) if outer.uid() != 0 && inner.uid() != outer.uid() => {
-            let (user, members) = (outer.uid(), members.display());
+            let (user, members) = (outer.uid(), quote_path(&members));
             let text =
                 format!("the server cannot write {members}: run `chown -R {user} {members}`");
             Err(FsError::new(Code::Invalid, text))
@@ -298,13 +299,15 @@ fn join(data: &Path, invitation: &Invitation) -> Result<String> {
         Some(joined) if !joined.is_name_server => (joined, "a file store already".into()),
         _ => enrollment::join(data, invitation)?,
     };
-    let (names, data) = (&invitation.server, data.display());
+    let (names, data) = (quote(&invitation.server), quote_path(data));
     let role = match (joined.is_name_server, joined.oracle) {
         (true, oracle) => {
-            let oracle = oracle.unwrap_or("HOST:PORT".into());
+            let oracle = oracle.map_or("HOST:PORT".into(), quote);
             format!("name --data {data} --oracle zookeeper://{oracle} --metadata URL")
         }
-        (false, Some(oracle)) => format!("store --data {data} --oracle zookeeper://{oracle}"),
+        (false, Some(oracle)) => {
+            format!("store --data {data} --oracle zookeeper://{}", quote(oracle))
+        }
         (false, None) => format!("store --data {data} --name-server {names}"),
     };
     Ok(format!("joined as {name}; start with: dfs-server --role {role} --listen HOST:PORT\n"))
@@ -318,7 +321,7 @@ fn secure(path: &Path) -> Result<String> {
     Ok(format!(
         "{0} now requires authentication; add a client with \
          `dfs-server invite NAME --as USER --data {0}`\n",
-        path.display()
+        quote_path(path)
     ))
 }
 

@@ -57,7 +57,8 @@ pub(super) fn prepare(data: &DataDir) -> Result<Pin> {
         !has_current_metadata(data)?,
         Invalid,
         "{path} still holds the metadata of its file system, and cannot become a file store; \
-         nothing was changed\nhint: first run `dfs-server metadata --data {path} --to URL`"
+         nothing was changed\nhint: first run `dfs-server metadata --data {} --to URL`",
+        dfs_core::text::quote_path(data.path())
     );
     Ok(Pin::of(CertificateAuthority::open(&data.security())?.certificate()))
 }

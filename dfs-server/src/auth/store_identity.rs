@@ -37,7 +37,7 @@ impl StoreIdentity {
             format!(
                 "{0} has not joined a cluster: run `dfs-server invite NAME --store` at the name server, \
                  then `dfs-server join LINE --data {0}`",
-                data.path().display()
+                dfs_core::text::quote_path(data.path())
             )
         };
         let identity = place().find()?.ok_or_else(|| FsError::new(Code::NotFound, text()))?;

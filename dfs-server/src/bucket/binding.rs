@@ -64,7 +64,8 @@ pub(crate) fn refuse_empty(volume: &Volume) -> FsError {
     }
     let text = format!(
         "{location} holds file system {id}, but the metadata is empty; nothing was changed. \
-         `dfs restore {location} NEW_DIR` gets it back, and a new file system needs a new prefix"
+         `dfs restore {} NEW_DIR` gets it back, and a new file system needs a new prefix",
+        dfs_core::text::quote(location.to_string())
     );
     FsError::new(Code::Invalid, text)
 }

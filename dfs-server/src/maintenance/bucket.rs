@@ -19,6 +19,7 @@ use dfs_bucket::{
     Loss, Volume, is_damaged, is_unreadable, object_key,
 };
 use dfs_core::extent::ObjectName;
+use dfs_core::text::{quote, quote_path};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
 use dfs_threads::Threads;
@@ -119,6 +120,7 @@ fn verify(runtime: &Runtime, reader: Reader) -> Result<bool> {
         _ if is_intact => {}
         Contents::FileSystem => eprintln!("hint: `dfs scrub` rewrites what the server has intact"),
         Contents::Backup if verified.lacks_data() => {
+            let location = quote(location.to_string());
             eprintln!("hint: `dfs backup --repair {location}` copies it from the server");
         }
         Contents::Backup => {}
@@ -133,16 +135,16 @@ fn restore(runtime: &Runtime, source: &Source, reader: &Reader, to: &Path) -> Re
     let restored = runtime.block_on(Box::pin(reader.restore(&data))).map_err(resumable)?;
     let is_intact = restored.print_restored(to)?;
     if reader.volume.contents() == Contents::FileSystem {
-        let key = source.key_file.iter().map(|path| format!(" --key-file {}", path.display()));
-        let (to, term) = (to.display(), reader.catalog.head().unwrap_or_default().owner.term);
+        let key = source.key_file.iter().map(|path| format!(" --key-file {}", quote_path(path)));
+        let (to, term) = (quote_path(to), reader.catalog.head().unwrap_or_default().owner.term);
         println!(
             "file data stays in the bucket: `dfs-server --data {to} --bucket {}{}` serves it \
              read-only\nif the original server is gone for good, add `--adopt {term}` to allow changes",
-            source.location,
+            quote(source.location.to_string()),
             String::from_iter(key)
         );
     } else {
-        restored.print_recovery(&source.location.to_string());
+        restored.print_recovery(source.location.to_string());
     }
     Ok(is_intact)
 }

@@ -14,10 +14,12 @@ use dfs_core::data_dir::BACKUP;
 use dfs_core::extent::ObjectName;
 use dfs_core::fsck::Inconsistency;
 use dfs_core::history::view::original;
+use dfs_core::text::quote_path;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::{self as layout, METADATA, Manifest, OBJECTS, SECURITY};
 use dfs_proto::object_file::FOOTER;
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
@@ -43,7 +45,7 @@ pub struct Restored {
 pub fn run(from: &Path, to: &Path) -> Result<bool> {
     let restored = block_on(restore(from, to))?;
     let is_intact = restored.print_restored(to)?;
-    restored.print_recovery(&from.to_string_lossy());
+    restored.print_recovery(from);
     Ok(is_intact)
 }
 
@@ -51,7 +53,7 @@ pub fn run(from: &Path, to: &Path) -> Result<bool> {
 pub fn run_verify(backup: &Path) -> Result<bool> {
     let is_intact = block_on(verify(backup))?.print("were verified");
     if !is_intact {
-        eprintln!("hint: `dfs backup --repair {}` copies it from the server", backup.display());
+        eprintln!("hint: `dfs backup --repair {}` copies it from the server", quote_path(backup));
     }
     Ok(is_intact)
 }
@@ -82,8 +84,9 @@ impl Restored {
 
     /// Says how to get the files that a restore of `backup` lacks. A server may use the directory
     /// from now on, so a repeated restore does not change it.
-    pub(super) fn print_recovery(&self, backup: &str) {
+    pub(super) fn print_recovery(&self, backup: impl AsRef<OsStr>) {
         if self.lacks_data() {
+            let backup = quote_path(backup);
             eprintln!(
                 "hint: if the original server still runs, `dfs backup --repair {backup}` copies \
                  the data from it\nhint: this restore is finished and cannot be repeated; get each \
@@ -95,8 +98,8 @@ impl Restored {
 
     /// Prints the result of a restore into `to`, and returns whether everything is intact.
     pub(super) fn print_restored(&self, to: &Path) -> Result<bool> {
-        let path = to.display();
-        let is_intact = self.print(&format!("are in {path}"));
+        let path = quote_path(to);
+        let is_intact = self.print(&format!("are in {}", to.display()));
         if !datadir::is_secured(to)? {
             println!("authentication is disabled; `dfs-server secure --data {path}` enables it");
             return Ok(is_intact);

@@ -72,7 +72,7 @@ impl Target {
     pub async fn find(&self, name: &str) -> Result<GenerationId> {
         let mut ids = self.catalog().await?.1.generations.into_iter();
         let found = ids.rfind(|id| time_of(*id).to_string() == name);
-        found.ok_or_else(|| generations::not_found(&self.bucket.location().to_string(), name))
+        found.ok_or_else(|| generations::not_found(self.bucket.location().to_string(), name))
     }
 
     /// Adds a generation.

@@ -13,6 +13,7 @@ use dfs_paths::{row, text};
 use dfs_proto::backup::{self as layout, FORMAT, METADATA, object_path};
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -114,13 +115,14 @@ pub fn share_repair(backup: &mut Directory, object: ObjectName, corrupt: u64) ->
 /// The directory of the backup with this name.
 pub fn find(root: &Path, name: &str) -> Result<PathBuf> {
     let found = entries(root)?.into_iter().find(|entry| entry.name == name);
-    found.map(|entry| entry.dir).ok_or_else(|| not_found(&text::shown(root), name))
+    found.map(|entry| entry.dir).ok_or_else(|| not_found(root, name))
 }
 
 /// The failure for a name that `backup` lacks.
-pub fn not_found(backup: &str, name: &str) -> Failure {
-    Failure::new(backup, format!("has no generation '{}'", text::safe(name.as_bytes())))
-        .hint(format!("`dfs backup --list {backup}` shows the names"))
+pub fn not_found(backup: impl AsRef<OsStr>, name: &str) -> Failure {
+    let quoted = dfs_core::text::quote_path(&backup);
+    Failure::new(text::shown(Path::new(&backup)), format!("has no generation '{name}'"))
+        .hint(format!("`dfs backup --list {quoted}` shows the names"))
 }
 
 /// Prints the generations of a backup.

@@ -3,6 +3,7 @@
 use clap::Args;
 use dfs_client::config::Address;
 use dfs_client::transport;
+use dfs_core::text::quote;
 use dfs_core::{Code, FsError, source};
 use dfs_paths::address::Source;
 use dfs_paths::client::{Client, waiting_connector};
@@ -107,12 +108,13 @@ pub async fn default_source(default: Source) -> Source {
 
 fn known(server: &str, name: &str) -> Result<()> {
     let mount = match local::is_root() {
-        true => format!("mount -t dfs {server}:/ /mnt"),
-        false => format!("dfs-fuse {server} DIR"),
+        true => format!("mount -t dfs {} /mnt", quote(format!("{server}:/"))),
+        false => format!("dfs-fuse {} DIR", quote(server)),
     };
     let mut output = Output::default();
     output.line(&format!(
-        "logged in to {server} as {name}; try `{mount}` or `dfs ls --server {server}`"
+        "logged in to {server} as {name}; try `{mount}` or `dfs ls --server {}`",
+        quote(server)
     ))?;
     output.flush()
 }

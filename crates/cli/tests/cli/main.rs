@@ -12,6 +12,7 @@ mod coreutils;
 mod direct;
 mod files;
 mod firewall;
+mod hints;
 mod insight;
 mod link;
 mod locks;

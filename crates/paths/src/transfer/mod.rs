@@ -96,7 +96,8 @@ pub fn destination_kind(
     placement.ok_or_else(|| match there {
         Some(_) => Failure::new(to, "not a directory").fatal(),
         None => {
-            let hint = format!("`dfs mkdir -p {to}` creates it");
+            let command = crate::text::command(&format!("mkdir -p {}", to.quoted()));
+            let hint = format!("`{command}` creates it");
             Failure::new(to, "no such directory").fatal().hint(hint)
         }
     })

@@ -19,6 +19,7 @@ pub async fn check(state_dir: &StateDir, source: &Source, options: &Options) -> 
     let Some((earlier, server)) = state_dir.previous_sync() else { return Ok(()) };
     let text = format!("was synced with the server {server}, not with {}", source.server);
     let failure = || Failure::new(dfs_paths::text::shown(&state_dir.dir), &text);
+    let server = dfs_core::text::quote(&server);
     let use_earlier = || failure().hint(format!("add --server {server}"));
     if options.reject || options.confirm && !options.is_server_named {
         return Err(use_earlier());

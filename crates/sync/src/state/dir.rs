@@ -110,7 +110,8 @@ impl StateDir {
         else {
             let failure = Failure::new(text::shown(&self.dir), "was never synced with this server");
             return Err(match self.previous_sync() {
-                Some((_, server)) => failure.hint(format!("it was synced with --server {server}")),
+                Some((_, server)) => failure
+                    .hint(format!("it was synced with --server {}", dfs_core::text::quote(server))),
                 None => failure,
             });
         };

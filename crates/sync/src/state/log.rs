@@ -29,7 +29,8 @@ impl Log {
 
     /// Records an event that concerns one path.
     pub fn event(&self, path: &[u8], event: &str) {
-        let line = format!("{}: {event}", dfs_paths::text::safe(path));
+        let line = [path, b": ", event.as_bytes()].concat();
+        let line = dfs_paths::text::safe(&line);
         self.host.print(&format!("{line}\n"), false);
         self.append(&line);
     }

@@ -49,7 +49,7 @@ pub fn imports(
         if wanted == Some(source) {
             return Ok(true);
         }
-        let source = source.display();
+        let source = dfs_core::text::quote_path(source);
         let text = format!(
             "the import of {source} is unfinished: start with --import {source} \
              to resume it, or remove the data directory's file 'import' to serve the partial result"

@@ -201,9 +201,9 @@ async fn restore(
         if done.removed > 0 { format!(", {} removed", done.removed) } else { String::new() };
     out.line(&format!("{}: {} restored{removed}", to.as_ref().unwrap_or(path), done.restored))?;
     if !done.undo_snapshot.is_empty() {
-        let path = text::safe(&path.absolute()).into_owned();
-        let quoted = shlex::try_quote(&path).unwrap_or_default();
-        out.line(&format!("to undo this: dfs snapshot restore {quoted} {}", done.undo_snapshot))?;
+        let (path, name) = (path.quoted_absolute(), dfs_core::text::quote(&done.undo_snapshot));
+        let command = text::command(&format!("snapshot restore {path} {name}"));
+        out.line(&format!("to undo this: {command}"))?;
     }
     let remarks = [
         (done.left_in_trash, "entries of other deletions stay in the trash"),

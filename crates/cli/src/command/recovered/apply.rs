@@ -112,16 +112,16 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         client.change_owner(&stored.attr, uid, gid).await.about(&target)?;
     }
     let name = &found.entry.name;
-    eprintln!("restored {name} to {target}; `dfs recovered drop {name}` removes the local copy");
+    let drop = found.command("drop");
+    eprintln!("restored {name} to {target}; `{drop}` removes the local copy");
     Ok(())
 }
 
 fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Failure {
-    let name = &found.entry.name;
+    let diff = found.command("diff");
     match conflict {
-        Conflict::Newer => Failure::new(target, "has changed on the server").hint(format!(
-            "`dfs recovered diff {name}` shows the changes; use --to NEW, or --force to overwrite it"
-        )),
+        Conflict::Newer => Failure::new(target, "has changed on the server")
+            .hint(format!("`{diff}` shows the changes; use --to NEW, or --force to overwrite it")),
         Conflict::Occupied => Failure::new(target, "a different file exists at this path")
             .hint("use --to NEW to choose another name, or --force to overwrite that file"),
         Conflict::Partial => {

@@ -32,6 +32,11 @@ pub struct RecoveredFile {
 }
 
 impl RecoveredFile {
+    /// The command that applies `verb` to this entry, for the user to paste.
+    pub fn command(&self, verb: &str) -> String {
+        text::command(&format!("recovered {verb} {}", dfs_core::text::quote(&self.entry.name)))
+    }
+
     /// The file's original path, from the server's root.
     pub fn path(&self) -> Vec<u8> {
         let here = self.source.as_ref().map_or(&[][..], |source| &source.here);

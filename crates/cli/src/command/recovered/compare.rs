@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 pub async fn run(found: &RecoveredFile) -> Result<()> {
     let client = found.connect().await?;
     let Some((path, entry)) = found.current(&client).await? else {
-        let hint = format!("`dfs recovered show {}` prints what was recovered", found.entry.name);
+        let hint = format!("`{}` prints what was recovered", found.command("show"));
         return Err(found.failure("the original file is not on the server").hint(hint));
     };
     if let Some(doubt) = found.doubt(&path, &entry) {

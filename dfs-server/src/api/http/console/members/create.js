@@ -80,7 +80,8 @@ export function inviteMachine() {
       const { invitation, warning } = await send("POST", "auth/members", body);
       const actsAs = body.user ? `the user ${printable(body.user)}` : "any user";
       const instruction = `Run this command on the machine, which then acts as ${actsAs}. It works once.`;
-      showSecret("Invitation", instruction, `dfs login '${invitation}'`, warning);
+      const argument = `'${invitation.replaceAll("'", "'\\''")}'`;
+      showSecret("Invitation", instruction, `dfs login ${argument}`, warning);
     },
   });
 }
