@@ -16,7 +16,6 @@ const OWNERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("fuser", &["crates/cli/src/txn/overlay/fuse.rs", "dfs-fuse/src/"]),
-    ("globset", &["crates/nameserver/src/paths/list.rs"]),
     (
         "http_body",
         &[

@@ -25,6 +25,7 @@ pub mod event;
 pub mod extent;
 pub mod file_lock;
 pub mod fsck;
+pub mod glob;
 pub mod grant;
 pub mod hex;
 pub mod history;

@@ -149,6 +149,9 @@ pub const NAME_MAX: usize = 255;
 pub const SYMLINK_MAX: usize = 4095;
 /// Longest glob pattern in bytes, equal to the longest path.
 pub const GLOB_MAX: usize = 4095;
+/// A page of a listing ends when the length of its pattern times that of its paths reaches this.
+/// It admits the longest pattern with the longest path, and bounds the time for matching.
+pub const PAGE_MATCH_STEPS: usize = GLOB_MAX * GLOB_MAX;
 /// Most links of one inode (as ext4).
 pub const LINK_MAX: u32 = 65_000;
 /// Longest value of an extended attribute in bytes (XATTR_SIZE_MAX).

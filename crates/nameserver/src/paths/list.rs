@@ -4,18 +4,17 @@ use super::{Paths, Place, User};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::storage::metadata::Dentry;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::limits::{GLOB_MAX, PAGE_PATH_BYTES, READDIR_PAGE};
-use dfs_core::{Code, FsError, Ino, Result};
-use globset::{GlobBuilder, GlobMatcher};
+use dfs_core::glob::Glob;
+use dfs_core::limits::{GLOB_MAX, PAGE_MATCH_STEPS, PAGE_PATH_BYTES, READDIR_PAGE};
+use dfs_core::{Code, Ino, Result};
 use std::collections::VecDeque;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 
 /// Selects the entries to list.
 pub struct Filter {
     /// Whether the whole subtree is listed.
     recursive: bool,
-    glob: Option<GlobMatcher>,
+    glob: Option<Glob>,
+    glob_bytes: usize,
     /// The pattern is matched against the last component only.
     names_only: bool,
 }
@@ -28,18 +27,29 @@ impl Filter {
         if glob.len() > GLOB_MAX {
             fail!(Invalid, "a pattern of {} bytes, longer than {GLOB_MAX}", glob.len());
         }
-        let build = |glob| GlobBuilder::new(glob).literal_separator(true).build();
-        let glob = (!glob.is_empty()).then_some(glob);
-        let matcher = glob.map(|glob| build(glob).map(|glob| glob.compile_matcher())).transpose();
-        let broken = |error| FsError::new(Code::Invalid, format!("{error}"));
-        let names_only = glob.is_some_and(|glob| !glob.contains('/'));
-        Ok(Filter { recursive, glob: matcher.map_err(broken)?, names_only })
+        let (glob_bytes, names_only) = (glob.len(), !glob.contains('/'));
+        let glob = (!glob.is_empty()).then(|| Glob::new(glob)).transpose()?;
+        Ok(Filter { recursive, glob, glob_bytes, names_only })
     }
 
-    fn matches(&self, path: &[u8]) -> bool {
-        let last = path.rsplit(|byte| *byte == b'/').next().unwrap_or(path);
-        let held = if self.names_only { last } else { path };
-        self.glob.as_ref().is_none_or(|glob| glob.is_match(OsStr::from_bytes(held)))
+    /// Whether the entry at this relative path is selected.
+    pub fn matches(&self, path: &[u8]) -> bool {
+        self.glob.as_ref().is_none_or(|glob| glob.matches(self.subject(path)))
+    }
+
+    /// The most work that matching `path` takes. Fails with `Invalid` if no page allows so much.
+    fn steps(&self, path: &[u8]) -> Result<usize> {
+        let (pattern, path) = (self.glob_bytes, self.subject(path).len());
+        if pattern * path > PAGE_MATCH_STEPS {
+            fail!(Invalid, "a pattern of {pattern} bytes is too long for a path of {path} bytes");
+        }
+        Ok(pattern * path)
+    }
+
+    /// The part of a path that the pattern applies to.
+    fn subject<'p>(&self, path: &'p [u8]) -> &'p [u8] {
+        let name = path.rsplit(|byte| *byte == b'/').next();
+        name.filter(|_| self.names_only).unwrap_or(path)
     }
 }
 
@@ -102,6 +112,7 @@ impl Paths {
                 way.push(Level::new(Step { dir, name: Vec::new(), cookie: 0 }));
             }
             let (mut page, mut seen, mut bytes) = (Page::default(), 0, 0);
+            let mut steps = PAGE_MATCH_STEPS;
             // Entries that do not match count too, because they also cost time.
             while seen < READDIR_PAGE && page.found.len() < limit && bytes < PAGE_PATH_BYTES {
                 let depth = way.len();
@@ -112,10 +123,13 @@ impl Paths {
                         Err(error) if depth > 1 => {
                             // A directory that was removed counts as empty.
                             if error.code == Code::AccessDenied {
-                                page.closed.push(path_of(&way, None));
+                                let path = path_of(&way, None);
+                                bytes += path.len();
+                                page.closed.push(path);
                             } else if !matches!(error.code, Code::Stale | Code::NotFound) {
                                 return Err(error);
                             }
+                            seen += 1;
                             way.pop();
                             continue;
                         }
@@ -126,9 +140,10 @@ impl Paths {
                     way.pop();
                     continue;
                 };
-                (seen, level.step.cookie) = (seen + 1, entry.cookie);
                 let path = path_of(&way, Some(entry.name.as_bytes()));
-                bytes += path.len();
+                let Some(left) = steps.checked_sub(filter.steps(&path)?) else { break };
+                (seen, bytes, steps) = (seen + 1, bytes + path.len(), left);
+                way[depth - 1].step.cookie = entry.cookie;
                 if filter.recursive && entry.kind == Kind::Directory {
                     let name = entry.name.as_bytes().to_vec();
                     way.push(Level::new(Step { dir: entry.ino, name, cookie: 0 }));
@@ -180,5 +195,12 @@ mod tests {
         assert!(Filter::new(true, "[").is_err());
         assert!(Filter::new(true, &"*".repeat(GLOB_MAX)).is_ok());
         assert!(Filter::new(true, &"*".repeat(GLOB_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn path_that_alone_exceeds_the_steps_of_a_page_is_refused() {
+        let filter = Filter::new(true, &"/".repeat(GLOB_MAX)).unwrap();
+        assert_eq!(filter.steps(&[b'a'; GLOB_MAX]), Ok(PAGE_MATCH_STEPS));
+        assert_eq!(filter.steps(&[b'a'; GLOB_MAX + 1]).unwrap_err().code, Code::Invalid);
     }
 }

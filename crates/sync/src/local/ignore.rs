@@ -5,9 +5,9 @@
 //! the rules of this machine, and is never synchronized.
 
 use super::fs::{CONFLICT, Root, Stamp, WORK_DIR, is_absent};
+use dfs_core::glob::IgnoreRules;
 use dfs_core::sync::above;
 use dfs_paths::failure::{Failure, Result};
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -25,7 +25,7 @@ pub const BYTES_MAX: u64 = 1 << 20;
 /// The rules of one run.
 #[derive(Debug, Default)]
 pub struct Ignore {
-    sets: Vec<Gitignore>,
+    sets: Vec<IgnoreRules>,
     /// The local files that were read, and their state at that time.
     sources: Vec<(PathBuf, Option<Stamp>)>,
     /// The inode number and version of the server's rule file at that time.
@@ -64,7 +64,7 @@ impl Ignore {
         rules
     }
 
-    fn read_file(&mut self, root: &Root, name: &OsStr) -> Result<Gitignore> {
+    fn read_file(&mut self, root: &Root, name: &OsStr) -> Result<IgnoreRules> {
         let path = root.at(name);
         self.sources.push((path.clone(), stamp(&path)));
         let read = path.metadata().and_then(|meta| match meta.is_file() {
@@ -74,7 +74,7 @@ impl Ignore {
         });
         match read {
             Ok(bytes) => parse(&name.to_string_lossy(), &bytes),
-            Err(error) if is_absent(&error) => Ok(Gitignore::empty()),
+            Err(error) if is_absent(&error) => Ok(IgnoreRules::default()),
             Err(error) => Err(Failure::of_system(name.display(), &error)),
         }
     }
@@ -99,9 +99,9 @@ impl Ignore {
     }
 
     fn matches(&self, path: &[u8], is_dir: bool) -> bool {
-        let matches = |set: &Gitignore| {
+        let matches = |set: &IgnoreRules| {
             let mut steps = above(path).map(|dir| (dir, true)).chain([(path, is_dir)]);
-            steps.any(|(path, is_dir)| set.matched(OsStr::from_bytes(path), is_dir).is_ignore())
+            steps.any(|(path, is_dir)| set.ignores(path, is_dir))
         };
         path.split(|byte| *byte == b'/').any(|name| name.starts_with(WORK_DIR.as_bytes()))
             || path == MACHINE_FILE.as_bytes()
@@ -126,9 +126,8 @@ fn conflict_copies(root: &Root) -> Vec<OsString> {
 }
 
 /// Compiles a rule file. An error names the file and the line.
-fn parse(file: &str, bytes: &[u8]) -> Result<Gitignore> {
-    let mut builder = GitignoreBuilder::new(".");
-    builder.allow_unclosed_class(false);
+fn parse(file: &str, bytes: &[u8]) -> Result<IgnoreRules> {
+    let mut rules = IgnoreRules::default();
     let text = without_bom(bytes);
     let lines = text
         .split(|byte| *byte == b'\n')
@@ -140,14 +139,9 @@ fn parse(file: &str, bytes: &[u8]) -> Result<Gitignore> {
         };
         let line = str::from_utf8(line).ok().filter(|line| !line.contains('\0'));
         let line = line.ok_or_else(|| invalid(&"is not UTF-8 text"))?;
-        // The matcher would silently read such a class as a list of characters.
-        if line.split_once('[').is_some_and(|(_, rest)| rest.contains("[:") && rest.contains(":]"))
-        {
-            return Err(invalid(&"classes such as [:digit:] are not supported; write [0-9]"));
-        }
-        builder.add_line(None, line).map_err(|error| invalid(&error))?;
+        rules.add(line).map_err(|error| invalid(&error.message))?;
     }
-    builder.build().map_err(|error| Failure::new(file, error))
+    Ok(rules)
 }
 
 /// Removes a byte order mark, and converts the text to UTF-8 if the mark announces UTF-16.

@@ -66,7 +66,7 @@ fn regression_invalid_line_is_named_and_pauses_the_sync() {
     let world = World::new();
     let mut a = filled(&world, &[]);
     a.write("secret", "password");
-    for line in [&b"[abc"[..], b"{a,b", b"[[:digit:]]", b"\xff"] {
+    for line in [&b"[abc"[..], b"{a,b", b"[[:none:]]", b"\xff"] {
         fs::write(a.at(".dfsignore"), [b"secret\r\n\r\n", line].concat()).unwrap();
         let output = a.sync("--once");
         assert!(
