@@ -182,7 +182,7 @@ SUITES = [
     Suite("large", LONG, "real programs on a million files, and for an hour on one connection"),
     Suite("planted", LONG, "the simulator finds every planted fault"),
     Suite("guest", LONG, "the package, its systemd units and a reboot in an emulated Debian 12"),
-    Suite("gateways", LONG, "the guides for Samba, NFS-Ganesha and SFTP, and smbtorture"),
+    Suite("gateways", LONG, "the guides for Samba and SFTP, and smbtorture"),
     Suite("containers", LONG, "the guide to Docker, Podman and Kubernetes, in an emulated machine"),
     Suite("release", LONG, "the archive, package, wheel and image install", needs_programs=False),
     Suite("conformance", LONG, "third-party suites and our largest tests, against a local disk"),

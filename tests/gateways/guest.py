@@ -1,4 +1,4 @@
-"""An emulated Linux, whose kernel has the NFS and SMB clients that the real machine may lack."""
+"""An emulated Linux, whose kernel has the SMB client that the real machine may lack."""
 
 from machines import ADDRESSES, ROUTER, SHARED, Machine
 

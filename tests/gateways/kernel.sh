@@ -3,12 +3,12 @@
 # installs nothing.
 #
 # Usage: kernel.sh DIR
-#   DIR  receives vmlinuz, initrd, and lib/modules with the NFS and SMB clients
+#   DIR  receives vmlinuz, initrd, and lib/modules with the SMB client
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 here=$(dirname "$(realpath "$0")") dir=$(realpath -m "$1")
 MODULES=(crypto drivers/{virtio,char/virtio_console.ko,net/{virtio_net,net_failover}.ko} lib
-    fs/{9p,fscache,lockd,netfs,nfs,nfs_common,nls,smb} net/{9p,core,dns_resolver,sunrpc})
+    fs/{9p,fscache,netfs,nls,smb} net/{9p,core,dns_resolver})
 BOOT_MODULES=(virtio_pci virtio_console virtio_net 9pnet_virtio 9p)
 
 if [ ! -e "$dir/vmlinuz" ]; then

@@ -103,7 +103,7 @@ class Office:
         return self.server.type(f"stat --printf '%U:%G %a ' {path} && cat {path}").strip()
 
     def check_permissions(self, client: Client) -> None:
-        """Check private files, the supplementary group `lab`, and changes of mode and group."""
+        """Check private files, the supplementary group `lab`, and changed modes, groups and ACLs."""
         for owner, other in ("alice", "bob"), ("bob", "alice"):
             private = f"{owner}/private.txt"
             client.write(owner, private, "secret")
@@ -118,9 +118,6 @@ class Office:
 
         self.check_restriction(client, "mode", "chmod 600", "alice", "bob")
         self.check_restriction(client, "group", "chown root:bob", "bob", "alice")
-
-    def check_acls(self, client: Client) -> None:
-        """Check ACL entries that deny and grant access."""
         self.check_restriction(client, "deny", "setfacl -m u:bob:-", "alice", "bob")
         grant = "chown root {0} && setfacl -m g::-,u:bob:r"
         self.check_restriction(client, "grant", grant, "bob", "alice")

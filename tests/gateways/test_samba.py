@@ -70,7 +70,6 @@ def test_samba_guide(office: Office) -> None:
         denied="NT_STATUS_ACCESS_DENIED",
     )
     office.check_permissions(client)
-    office.check_acls(client)
     office.check_data(client)
     office.server.run(schedule)
     [listing] = desktop.run(versions)

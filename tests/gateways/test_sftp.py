@@ -51,7 +51,6 @@ def test_sftp_guide(office: Office) -> None:
         denied="Permission denied|not found",
     )
     office.check_permissions(client)
-    office.check_acls(client)
     office.check_data(client)
     laptop.refused("ssh alice@gateway true", "sftp connections only")
     laptop.refused(client.get("alice", "/etc/passwd"), "not found")
