@@ -252,6 +252,23 @@ fn personal_mount_refuses_other_local_users() {
 }
 
 #[test]
+fn regression_program_of_the_account_does_not_run_as_the_root_who_mounted() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        site.admin("chmod 755 .; install -o 42001 -g 43000 -m 6755 /usr/bin/id id");
+        let mount = site.invited("shared").option("dev,suid").start();
+        let ids = "stat -c %u id; ./id -u; ./id -g";
+        assert_eq!(run(mount.path(), ids), "0\n41000\n41000\n");
+
+        let mut remount = Command::new(programs::ours("dfs-fuse"));
+        remount.arg(site.server.source()).arg(mount.path()).args(["-o", "remount,ro"]);
+        let output = shell::output_within(LIMIT, remount);
+        assert!(output.status.success(), "{}", shell::describe(&output));
+        assert_eq!(run(mount.path(), ids), "0\n41000\n41000\n");
+    });
+}
+
+#[test]
 fn personal_mount_follows_the_groups_and_keeps_what_it_has_acknowledged() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);

@@ -17,6 +17,8 @@ pub struct Holder {
     pub source: String,
     /// It was started read-only.
     pub read_only: bool,
+    /// It acts as one user of the server, so a remount keeps `nodev` and `nosuid`.
+    pub has_account: bool,
     /// The mount options as written; `None` if not recorded.
     pub options: Option<String>,
     /// A human-readable line about the data that the daemon could not save, once known.
@@ -31,6 +33,9 @@ impl Holder {
         let access = if self.read_only { "ro" } else { "rw" };
         let head = format!("pid={}\nsource={}\naccess={access}\n", self.pid, self.source);
         let mut text = head.into_bytes();
+        if self.has_account {
+            text.extend_from_slice(b"account=yes\n");
+        }
         for (key, value) in [("options", &self.options), ("left", &self.left)] {
             if let Some(value) = value.as_ref().filter(|value| !value.contains('\n')) {
                 text.extend_from_slice(format!("{key}={value}\n").as_bytes());
@@ -58,6 +63,7 @@ impl Holder {
                 Some(("pid", value)) => holder.pid = value.parse().unwrap_or_default(),
                 Some(("source", value)) => holder.source = value.to_owned(),
                 Some(("access", value)) => holder.read_only = value == "ro",
+                Some(("account", value)) => holder.has_account = value == "yes",
                 Some(("options", value)) => holder.options = Some(value.to_owned()),
                 Some(("left", value)) => holder.left = Some(value.to_owned()),
                 _ => {}
@@ -77,7 +83,9 @@ mod tests {
             let source = "h:1/a=b".to_owned();
             let options = Some("soft=5,log=a=b".to_owned());
             let left = Some("a=b, /c".to_owned());
-            let holder = Holder { pid: 7, source, read_only: true, options, left, mountpoint };
+            let (read_only, has_account) = (true, mountpoint.is_some());
+            let holder =
+                Holder { pid: 7, source, read_only, has_account, options, left, mountpoint };
             assert_eq!(Holder::from_bytes(&holder.to_bytes()), holder);
         }
         assert_eq!(Holder::from_bytes(b""), Holder::default());

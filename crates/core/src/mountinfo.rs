@@ -19,6 +19,8 @@ pub struct Mounted {
     pub root: PathBuf,
     /// The mount point.
     pub mountpoint: PathBuf,
+    /// Options of this mount, such as `rw,nosuid`.
+    pub options: String,
     /// File-system type.
     pub fstype: String,
     /// Source.
@@ -42,6 +44,7 @@ fn parse_line(line: &[u8]) -> Option<Mounted> {
         device: text(fields.get(2)?),
         root: PathBuf::from(unescape(fields.get(3)?)),
         mountpoint: PathBuf::from(unescape(fields.get(4)?)),
+        options: text(fields.get(5)?),
         fstype: text(fields.get(dash + 1)?),
         source: unescape(fields.get(dash + 2)?),
         super_options: text(fields.get(dash + 3)?),
@@ -71,11 +74,12 @@ pub fn unescape(field: &[u8]) -> OsString {
 
 #[test]
 fn paths_may_contain_any_byte() {
-    let table = b"40 22 0:40 /a\\134040 /mnt/\xff\\040-\\012 rw shared:7 - fuse.dfs  rw\n";
+    let table = b"40 22 0:40 /a\\134040 /mnt/\xff\\040-\\012 ro shared:7 - fuse.dfs  rw\n";
     let expected = Mounted {
         device: "0:40".into(),
         root: "/a\\040".into(),
         mountpoint: OsString::from_vec(b"/mnt/\xff -\n".to_vec()).into(),
+        options: "ro".into(),
         fstype: FSTYPE.into(),
         source: OsString::new(),
         super_options: "rw".into(),

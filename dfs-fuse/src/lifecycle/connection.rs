@@ -98,7 +98,11 @@ impl Connection {
         ready: impl FnOnce(),
     ) -> Result<()> {
         let (Plan { args, mountpoint, location }, own) = (plan, Arc::new(own));
-        shutdown.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
+        let has_account = shutdown.vfs.client().session.acts_as().is_some();
+        shutdown.announce(|holder| {
+            holder.mountpoint = Some(mountpoint.clone());
+            holder.has_account = has_account;
+        });
         let inherit = |device| shutdown.vfs.inherit_lost_locks(&lock_records()?, device);
         if let Some(Err(error)) = own.device().map(inherit) {
             tracing::warn!(%error, "cannot open the records of locks in the runtime directory");

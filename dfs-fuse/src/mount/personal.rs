@@ -72,8 +72,9 @@ pub(crate) fn config(args: &MountArgs, vfs: &Vfs) -> Config {
     if vfs.only_user().is_some() {
         config.acl = SessionACL::All;
     }
-    if is_for_a_user(&args.option_text) {
-        // The user chooses the modes on this mount, and the kernel opens devices without a check.
+    if is_for_a_user(&args.option_text) || vfs.client().session.acts_as().is_some() {
+        // The account chooses the modes of its files, which appear as root's if root has mounted
+        // without `uid=`. On a personal mount, the kernel opens devices without a check.
         let privileged =
             [MountOption::Dev, MountOption::Suid, MountOption::NoDev, MountOption::NoSuid];
         config.mount_options.retain(|option| !privileged.contains(option));

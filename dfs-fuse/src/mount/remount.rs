@@ -57,7 +57,7 @@ pub fn run(args: &MountArgs) -> Result<()> {
         request_dirsync(&mounted.device).map_err(failed)?;
     }
     let mut flags = flags(&args.options);
-    if holder.options.as_deref().is_some_and(personal::is_for_a_user) {
+    if holder.has_account || holder.options.as_deref().is_some_and(personal::is_for_a_user) {
         flags |= MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
     }
     apply(&mountpoint, flags)
@@ -98,9 +98,20 @@ fn changed(made: &str, list: &str) -> Option<&'static str> {
     wanted.differs_from(&now).or(size.map(|_| "metadata_cache_size")).or(person)
 }
 
-/// Makes a mount read-only, all else as by default.
+/// Makes a mount read-only, and keeps its `nodev`, `nosuid` and `noexec`.
 pub fn read_only(mountpoint: &Path) -> Result<()> {
-    apply(mountpoint, MsFlags::MS_RDONLY)
+    let current = mountinfo::find(mountpoint).map(|mounted| mounted.options).unwrap_or_default();
+    apply(mountpoint, restrictions(&current) | MsFlags::MS_RDONLY)
+}
+
+/// The restricting flags among the options of a mount table.
+fn restrictions(list: &str) -> MsFlags {
+    list.split(',').fold(MsFlags::empty(), |flags, option| match option {
+        "nodev" => flags | MsFlags::MS_NODEV,
+        "nosuid" => flags | MsFlags::MS_NOSUID,
+        "noexec" => flags | MsFlags::MS_NOEXEC,
+        _ => flags,
+    })
 }
 
 fn apply(mountpoint: &Path, flags: MsFlags) -> Result<()> {
@@ -168,5 +179,12 @@ mod tests {
             | MsFlags::MS_SYNCHRONOUS
             | MsFlags::MS_DIRSYNC;
         assert_eq!(flags(&options), all);
+    }
+
+    #[test]
+    fn restrictions_are_read_from_the_mount_table() {
+        assert_eq!(restrictions("rw,relatime"), MsFlags::empty());
+        let all = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+        assert_eq!(restrictions("rw,nosuid,nodev,noexec,noatime"), all);
     }
 }

@@ -131,7 +131,7 @@ sections! { |o, text|
         /// Change `ro`, `rw` or the generic options of an existing mount; for other options,
         /// unmount first. `remount,ro` fails while files are being written.
         "remount" => o.remount = true;
-        /// As in mount(8). Default: users get `nodev,nosuid`
+        /// As in mount(8). Default: users and `--as` logins get `nodev,nosuid`
         "dev" => o.flags.dev = Some(true), "nodev" => o.flags.dev = Some(false),
         "suid" => o.flags.suid = Some(true), "nosuid" => o.flags.suid = Some(false),
         "exec" => o.flags.exec = Some(true), "noexec" => o.flags.exec = Some(false),

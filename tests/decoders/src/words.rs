@@ -59,6 +59,7 @@ pub const HOLDER: Decoder = Decoder {
             pid: 7,
             source: "host:7440/a".to_owned(),
             read_only: true,
+            has_account: true,
             options: Some("ro,soft".to_owned()),
             left: Some("/a/b".to_owned()),
             mountpoint: Some("/mnt/a\nb".into()),
