@@ -91,6 +91,33 @@ fn regression_directory_renamed_without_root_keeps_its_inodes() {
 }
 
 #[test]
+fn regression_command_changes_nothing_beside_its_transaction() {
+    world::run(LIMIT, |w| {
+        let user = User::new(w);
+        shell::script(
+            STEP,
+            user.a.path(),
+            "mkdir -m 777 shared; echo old >shared/f; chmod 666 shared/f",
+        );
+        // Without access to FUSE, the command runs on overlayfs.
+        for (mode, flags) in [("666", "rw"), ("600", "nosuid,nodev,noexec")] {
+            set_fuse_mode(w, mode);
+            let remount = format!("mount -i -o remount,bind,{flags} '{}'", user.a.path().display());
+            shell::script(STEP, w.dir(), &remount);
+            for change in ["echo new >../shared/f", "rm ../shared/f", "mv copy ../shared/f"] {
+                let line = format!("LC_ALL=C dfs txn run sh -ec 'echo new >copy; {change}'");
+                let output = user.try_script(&user.a.at("t"), &line);
+                let described = shell::describe(&output);
+                assert!(described.contains("Read-only file system"), "{change}: {described}");
+                assert_eq!(user.other("test ! -e copy; cat ../shared/f"), "old\n");
+            }
+            user.transaction("cp ../shared/f copy");
+            assert_eq!(user.script("cat copy; mv copy ../shared/f"), "old\n");
+        }
+    });
+}
+
+#[test]
 fn regression_files_keep_their_inodes_and_acls_without_root() {
     world::run(LIMIT, |w| {
         let user = User::new(w);

@@ -69,7 +69,7 @@ pub enum Run {
     /// The command runs in the current directory. Other clients see all of its changes when it
     /// exits, or none if it fails or another client has changed the same files. For a user other
     /// than root, the transaction covers the topmost directory that the user owns on the path to
-    /// the current directory.
+    /// the current directory, and the rest of the mount is read-only.
     Run {
         /// The command and its arguments
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
@@ -121,7 +121,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
         Failure::of_local(&above, &error)
             .hint("TMPDIR must be a writable directory of a local file system")
     })?;
-    let mut view = private::View::new(at.clone(), layer_dir.path(), command)?;
+    let mut view = private::View::new(&mount.at, at.clone(), layer_dir.path(), command)?;
     let upper = private::upper(layer_dir.path());
     let top = upper.metadata().at_path(&upper)?;
     let server = view.start_server();

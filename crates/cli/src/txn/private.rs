@@ -2,7 +2,7 @@
 //! command's changes go to the upper layer, and no other process sees them.
 //!
 //! Root uses overlayfs. Other users get a FUSE mount that `overlay` serves, or overlayfs if they
-//! cannot mount FUSE.
+//! cannot mount FUSE. The part of the dfs mount that the overlay does not cover is read-only.
 
 use super::attributes::DEFAULT_ACL;
 use super::overlay::{self, Server};
@@ -13,6 +13,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::ffi::{OsStr, OsString};
 use std::fs::{Permissions, set_permissions};
 use std::io;
@@ -28,6 +29,8 @@ pub struct View {
     /// Mount FUSE if possible
     #[arg(long)]
     fuse: bool,
+    /// The dfs mount that contains the directory
+    mount: PathBuf,
     /// The directory to cover
     at: PathBuf,
     /// The directory that holds the layers
@@ -64,7 +67,7 @@ pub fn top(mount: &Path, here: &Path) -> Result<PathBuf> {
 
 impl View {
     /// Creates the layers in the empty directory `layer_dir`.
-    pub fn new(at: PathBuf, layer_dir: &Path, command: &[OsString]) -> Result<View> {
+    pub fn new(mount: &Path, at: PathBuf, layer_dir: &Path, command: &[OsString]) -> Result<View> {
         // New files must not inherit a default ACL of the temporary directory. Most have none.
         let _ = rustix::fs::removexattr(layer_dir, DEFAULT_ACL);
         for layer in [upper(layer_dir), work_dir(layer_dir)] {
@@ -78,7 +81,8 @@ impl View {
             let _ = chown(&top, Some(shown.uid()), Some(shown.gid()));
         }
         set_permissions(&top, shown.permissions()).at_path(&top)?;
-        Ok(View { fuse: false, at, layer_dir: layer_dir.into(), command: command.into() })
+        let (mount, layer_dir) = (mount.into(), layer_dir.into());
+        Ok(View { fuse: false, mount, at, layer_dir, command: command.into() })
     }
 
     /// Starts the FUSE server for this view, if it should have one.
@@ -97,7 +101,7 @@ impl View {
         let own = std::env::current_exe().about("dfs")?;
         let mut inside = Command::new(own);
         inside.args(["txn", "inside"]).args(self.fuse.then_some("--fuse"));
-        inside.args([&self.at, &self.layer_dir]).arg("--").args(&self.command);
+        inside.args([&self.mount, &self.at, &self.layer_dir]).arg("--").args(&self.command);
         let ended = inside.status().about("dfs");
         // Overlayfs leaves a directory that only root could remove. It is absent if that mount
         // failed.
@@ -135,6 +139,10 @@ impl View {
         }
         let (nothing, all) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
         mount(nothing, "/", nothing, all, nothing)?;
+        if self.at != self.mount {
+            // A change beside the overlay would take effect even if the transaction failed.
+            remount_read_only(&self.mount)?;
+        }
         // Nothing can be committed once `dfs txn run` has ended.
         set_pdeathsig(Signal::SIGTERM)?;
         if self.fuse && overlay::connect(&self.at, &work_dir(&self.layer_dir))? {
@@ -151,6 +159,18 @@ impl View {
         }
         Ok(())
     }
+}
+
+/// Makes a mount read-only in this mount namespace only.
+fn remount_read_only(point: &Path) -> io::Result<()> {
+    let current = statvfs(point)?.f_flag;
+    let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    // In a user namespace, the kernel refuses a remount that would drop one of these.
+    flags.set(MsFlags::MS_NOSUID, current.contains(StatVfsMountFlags::NOSUID));
+    flags.set(MsFlags::MS_NODEV, current.contains(StatVfsMountFlags::NODEV));
+    flags.set(MsFlags::MS_NOEXEC, current.contains(StatVfsMountFlags::NOEXEC));
+    let nothing = None::<&str>;
+    Ok(mount(nothing, point, nothing, flags, nothing)?)
 }
 
 /// Makes the directories of a layer writable, so that it can be removed.
