@@ -258,6 +258,26 @@ fn regression_extracted_files_admit_no_more_users_than_the_originals() {
 }
 
 #[test]
+fn regression_extracted_files_stay_as_private_as_the_directories_above_the_originals() {
+    let script = r#"
+        umask 022; chmod 755 . a; mkdir -m 755 out; mkdir -m 700 private
+        for d in open closed group foreign acl; do mkdir -p a/$d/d; touch a/$d/d/f; done
+        (cd a; chmod 700 closed; chmod 750 group foreign; chgrp 5 foreign; setfacl -m u:2:- acl)
+        dfs backup copy
+        for d in open closed group foreign acl; do
+            dfs restore copy out/$d --path /$d/d; dfs restore copy out/$d.f --path /$d/d/f
+            dfs restore copy private/$d --path /$d/d
+            stat -c %a out/$d out/$d.f out/$d/f private/$d | xargs
+        done >modes
+        printf '%s 644 755\n' '755 644' '700 600' '750 640' '700 600' '700 600' | diff - modes"#;
+    world::run(LIMIT, move |w| {
+        let server = w.server();
+        let _a = w.mount(&server, "a");
+        sh(w, &server, script);
+    });
+}
+
+#[test]
 fn regression_extraction_by_a_user_gives_no_access_to_another_group() {
     let script = r#"
         mkdir a/t own; (cd a/t; touch 1 2 3 4 5; chmod 660 1 2; chmod 664 3 5; chmod 604 4

@@ -3,6 +3,8 @@
 //! The copy is assembled in a private directory next to the destination and renamed at the end, so
 //! it never replaces a file and never appears half-written. A file with corrupt data is left out.
 
+mod ancestors;
+
 use super::restore::{cannot, check_manifest, writable_view};
 use crate::storage::metadata::{self, Dentry, Durability, MetaStore};
 use crate::storage::objects::{ObjectStore, Options};
@@ -60,6 +62,8 @@ impl ObjectData for ObjectStore {
 struct Extraction<'a> {
     store: &'a dyn MetaStore,
     objects: &'a dyn ObjectData,
+    /// The top inode, and the permissions that its copy must not have.
+    withheld: (Ino, u32),
     pending: Vec<Item>,
     /// The local paths of directories and of inodes with several names.
     created: HashMap<Ino, PathBuf>,
@@ -92,6 +96,7 @@ pub(super) fn extract(
     to: &Path,
 ) -> Result<bool> {
     let (top, parent) = (resolve(store, path, problem)?, parent_of(to));
+    let withheld = ancestors::withheld(store, path, &top, parent)?;
     let private = Permissions::from_mode(0o700);
     let temp =
         tempfile::Builder::new().prefix("dfs-restore-").permissions(private).tempdir_in(parent);
@@ -103,6 +108,7 @@ pub(super) fn extract(
     let mut extraction = Extraction {
         store,
         objects,
+        withheld: (top.ino, withheld),
         pending: vec![Item {
             ino: top.ino,
             source: Path::new("/").join(path),
@@ -123,6 +129,14 @@ pub(super) fn extract(
         temp.disable_cleanup(is_tree);
         disk::sync_directory(parent)?;
         println!("{count} restored to {}", to.display());
+        if withheld != 0 {
+            let mode = top.mode & 0o7777;
+            eprintln!(
+                "{} has fewer permissions than the original ({mode:o}), because the directories \
+                 above that admitted fewer users",
+                to.display()
+            );
+        }
     }
     if problems > 0 {
         eprintln!("problems during the restore: {problems}");
@@ -227,7 +241,10 @@ impl Extraction<'_> {
         }
         let xattrs = self.set_xattrs(item, attr);
         // Without its ACL, the mode can admit users that the original did not.
-        let mask = if xattrs.is_ok() { !0 } else { !0o077 };
+        let mut mask = if xattrs.is_ok() { !0 } else { !0o077 };
+        if item.ino == self.withheld.0 {
+            mask &= !self.withheld.1;
+        }
         self.report(&item.source, xattrs);
         if attr.kind != Kind::Symlink {
             let set = set_mode(&item.local, attr, mask);
@@ -310,13 +327,14 @@ pub(super) fn walk(
 /// Looks up a path from the root, without following symbolic links. A failure mentions `problem`,
 /// a finding about the metadata as a whole.
 pub(super) fn resolve(store: &dyn MetaStore, path: &Path, problem: Option<&str>) -> Result<Attr> {
-    look_up(store, path).map_err(|error| match problem {
+    look_up(store, path, |_| {}).map_err(|error| match problem {
         Some(problem) => FsError::new(error.code, format!("{}; {problem}", error.message)),
         None => error,
     })
 }
 
-fn look_up(store: &dyn MetaStore, path: &Path) -> Result<Attr> {
+/// Also calls `passed` for each directory above the path.
+fn look_up(store: &dyn MetaStore, path: &Path, mut passed: impl FnMut(&Attr)) -> Result<Attr> {
     let refuse = |code, why: &str| FsError::new(code, format!("{}: {why}", path.display()));
     let mut attr = attr_of(store, Ino::ROOT)?;
     for component in path.components() {
@@ -328,6 +346,7 @@ fn look_up(store: &dyn MetaStore, path: &Path) -> Result<Attr> {
         if attr.kind != Kind::Directory {
             return Err(refuse(Code::Invalid, "a parent is a file or a symbolic link"));
         }
+        passed(&attr);
         let mut found = None;
         each_entry(store, attr.ino, |entry| {
             found = found.or((entry.name.as_bytes() == name).then_some(entry.ino));
