@@ -39,7 +39,7 @@ use crate::auth::{
 };
 use crate::bucket::{Mirror, binding};
 use crate::clock::SystemClock;
-use crate::cluster::other_stores;
+use crate::cluster::{other_stores, rebuild};
 use crate::gc::Collector;
 use crate::maintenance::{import, moving};
 use crate::metrics::Metrics;
@@ -210,6 +210,7 @@ async fn start(
     }
     if options.history {
         server.timeline.enable_if_new().await?;
+        extend_start(Box::pin(rebuild::enable_history(&server))).await?;
     }
     extend_start(Box::pin(import::run(&server, data, options.import.as_deref()))).await?;
     let security = security(options, &server, data).await?;

@@ -10,6 +10,7 @@ mod target;
 use super::records::{EPOCH, GROUP};
 use crate::auth::encrypted;
 use crate::coordination::{Key, Oracle};
+use crate::nameserver::NameServer;
 use crate::storage::metadata::{self, Batch, Durability, MetaStore, SqliteStore};
 use crate::storeserver::Peers;
 use dfs_core::identity::FileSystemId;
@@ -23,6 +24,8 @@ use target::Target;
 const MARGIN: u64 = 1 << 20;
 /// Problems that one message lists.
 const LISTED_MAX: usize = 20;
+/// The stored number that marks rebuilt metadata.
+const REBUILT: &str = "rebuilt";
 
 /// The arguments of `rebuild`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +66,11 @@ pub fn run(request: &Request) -> Result<String> {
          `dfs fsck --repair`, check the files, then run `dfs gc --accept-history`\n",
         request.to.display()
     ))
+}
+
+/// Enables history in rebuilt metadata, because the records lack its settings.
+pub(crate) async fn enable_history(server: &NameServer) -> Result<()> {
+    if server.store.number(REBUILT)?.is_some() { server.timeline.enable().await } else { Ok(()) }
 }
 
 /// Writes the metadata. Returns the number of inodes and the accepted problems.
@@ -190,6 +198,7 @@ impl Output {
         batch.numbers.insert("maxver".into(), highest.content_version.saturating_add(MARGIN));
         // The result lacks the last changes, so their objects and records must stay.
         batch.numbers.insert("deletion_suspended".into(), 1);
+        batch.numbers.insert(REBUILT.into(), 1);
         self.add(&batch)?;
         self.store.flush()?;
         while self.epoch <= highest.epoch {

@@ -121,7 +121,12 @@ fn regression_older_metadata_does_not_replace_the_records() {
         older.kill();
         assert_eq!(rebuild(&[&store], &w.dir().join("new"), &[]), Ok(3));
         let again = name_server(w, "new", 1).at(names.address()).start();
-        assert!(fs::read(w.mount(&again, "d").at("newer")).unwrap() == content(1));
+        let d = w.mount(&again, "d");
+        assert!(fs::read(d.at("newer")).unwrap() == content(1));
+        let dfs = programs::ours("dfs");
+        let undo = format!("rm newer; sync .; '{}' trash restore /newer", dfs.display());
+        shell::script(STEP, d.path(), &undo);
+        assert!(fs::read(d.at("newer")).unwrap() == content(1), "the trash is on after a rebuild");
     });
 }
 
