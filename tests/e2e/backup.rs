@@ -267,8 +267,8 @@ fn regression_extracted_files_stay_as_private_as_the_directories_above_the_origi
         for d in open closed group foreign acl; do
             dfs restore copy out/$d --path /$d/d; dfs restore copy out/$d.f --path /$d/d/f
             dfs restore copy private/$d --path /$d/d
-            stat -c %a out/$d out/$d.f out/$d/f private/$d | xargs
-        done >modes
+            stat -c %a out/$d out/$d.f out/$d/f private/$d | xargs >>modes
+        done
         printf '%s 644 755\n' '755 644' '700 600' '750 640' '700 600' '700 600' | diff - modes"#;
     world::run(LIMIT, move |w| {
         let server = w.server();

@@ -103,7 +103,7 @@ class Office:
         return self.server.type(f"stat --printf '%U:%G %a ' {path} && cat {path}").strip()
 
     def check_permissions(self, client: Client) -> None:
-        """Check private files, the supplementary group `lab`, and changed modes, groups and ACLs."""
+        """Check private files, the group `lab`, and changed modes, groups and ACLs."""
         for owner, other in ("alice", "bob"), ("bob", "alice"):
             private = f"{owner}/private.txt"
             client.write(owner, private, "secret")
