@@ -214,7 +214,7 @@ fn config(source: &Source, cache: &Path) -> Config {
         rdwr_lease: RdwrLease::UntilClose,
         rwlock: false,
         multiuser: false,
-cache_user: Some(caller()).filter(|user| user.uid != 0),
+        cache_user: Some(caller()).filter(|user| user.uid != 0),
         passthrough: false,
         lease_wait: WAIT_TIMEOUT,
         threads: Threads::Many,

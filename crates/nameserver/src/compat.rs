@@ -70,8 +70,6 @@ forward! { NameServer:
     async fn is_forgotten(ino: Ino) -> Result<bool> = references.is_forgotten;
     async fn content(caller: &Caller, ino: Ino, wanted: ContentRequest)
         -> Result<Found> = files.content;
-    async fn contents(caller: &Caller, inos: Vec<Ino>)
-        -> Result<Vec<Result<Found>>> = files.contents;
     async fn acquire_with_content(caller: &Caller, lease: LeaseRequest, wanted: ContentRequest)
         -> Result<(Grant, Found)> = files.acquire_with_content;
     async fn acquire(caller: &Caller, request: LeaseRequest) -> Result<Grant> = leases.acquire;

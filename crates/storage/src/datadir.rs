@@ -103,7 +103,8 @@ impl DataDir {
         if path.join(BACKUP).is_dir() {
             // A backup omits empty directories.
             create_objects(path)?;
-            if is_secured(path)? || path.join(SECURITY).is_dir() {
+            let has_members = is_secured(path)? || path.join(SECURITY).is_dir();
+            if has_members && !path.join(RESTORED).exists() {
                 mark_restored(path)?;
             }
             fs::remove_dir_all(path.join(BACKUP))

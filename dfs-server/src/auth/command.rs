@@ -171,7 +171,7 @@ impl Command {
             "the first start after a restore suspends all members: start the server first"
         );
         let suspended = access.members.suspended()?;
-        if names == Some(&[]) {
+        if names.is_some_and(<[_]>::is_empty) {
             return Ok(suspended.into_iter().map(|name| name + "\n").collect());
         }
         let names = names.unwrap_or(&suspended);

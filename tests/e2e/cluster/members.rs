@@ -165,7 +165,9 @@ fn regression_restore_admits_nobody_who_was_revoked_after_the_backup() {
             administer(&data, "readmit kept");
             restored.kill_and_restart();
             succeeds(w, "kept", &list);
-            assert!(String::from_utf8_lossy(&dfs(w, "lost", &list).stderr).contains("is suspended"));
+            assert!(
+                String::from_utf8_lossy(&dfs(w, "lost", &list).stderr).contains("is suspended")
+            );
             restored.stop();
         }
     });

@@ -255,7 +255,7 @@ pub fn config(name: &str, world: &World) -> Config {
         rdwr_lease: RdwrLease::Try,
         rwlock: world.rwlock,
         multiuser: false,
-cache_user: None,
+        cache_user: None,
         passthrough: true,
         lease_wait: Duration::from_secs(60),
         threads: machine::THREADS,

@@ -79,8 +79,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// The server's view of the user who can read the cache directory. `None` if that is the root of
-    /// a host, who can act as any of its users.
+    /// The server's view of the user who can read the cache directory. `None` if that is the root
+    /// of a host, who can act as any of its users.
     pub(crate) fn cache_user(&self) -> Option<Credentials> {
         self.session.acts_as().or_else(|| self.config.cache_user.clone())
     }

@@ -167,7 +167,8 @@ impl Remote {
         let context = self.request_context();
         let numbers = inos.iter().map(|ino| ino.0).collect();
         let user = self.client.cache_user();
-        let request = v1::GetContentsReq { caller: None, inos: numbers, check_read: user.is_some() };
+        let request =
+            v1::GetContentsReq { caller: None, inos: numbers, check_read: user.is_some() };
         let reply = self.client.call_about(inos, &user.unwrap_or_else(system), request).await?;
         let learn = |content: v1::ContentRep| self.cache_reply(context, content.into_result()?, 0);
         Ok(reply.contents.into_iter().map(learn).collect())

@@ -396,6 +396,7 @@ impl Members {
                     .succeeding(found.as_ref()))
             }
             None => refused("is not a valid member name"),
+            Some(it) if it.suspended.is_some() => refused("is suspended: see `dfs-server readmit`"),
             Some(member) if member.revoked => refused(
                 "was revoked: `dfs-server invite NAME --certified --as USER` restores access",
             ),

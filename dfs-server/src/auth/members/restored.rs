@@ -6,6 +6,7 @@
 use super::{Member, Members};
 use crate::storage::{datadir, disk};
 use dfs_core::Result;
+use dfs_core::data_dir::BACKUP;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -14,14 +15,15 @@ use std::{fs, io};
 /// user may have been admitted and revoked after the backup.
 pub(super) const NEW_USERS: &str = "new-users@dfs";
 
-/// The file [`datadir::RESTORED`]. Its lines are the credentials that were created after the restore.
+/// The file [`datadir::RESTORED`]. It lists the credentials that were created after the restore.
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreMarker(PathBuf);
 
 impl RestoreMarker {
     /// The one that belongs to a `security` directory.
     pub(crate) fn of(directory: &Path) -> RestoreMarker {
-        RestoreMarker(directory.parent().unwrap_or(directory).into())
+        let data = directory.parent().filter(|_| directory.ends_with(datadir::SECURITY));
+        RestoreMarker(data.unwrap_or(directory).into())
     }
 
     /// Its credentials; `None` unless the directory awaits its first start after a restore.
@@ -29,7 +31,10 @@ impl RestoreMarker {
         let path = self.0.join(datadir::RESTORED);
         match fs::read(&path) {
             Ok(text) => Ok(Some(String::from_utf8_lossy(&text).lines().map(Into::into).collect())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            // A backup gets the file only when a server opens it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Ok(self.0.join(BACKUP).is_dir().then(BTreeSet::new))
+            }
             Err(error) => Err(disk::failed(format_args!("read {}", path.display()), &error)),
         }
     }
@@ -58,7 +63,8 @@ impl Members {
         let mut doubtful = self.all()?;
         doubtful.retain(|it| !it.is_name_server || it.is_invited());
         doubtful.retain(|it| it.credential().is_none_or(|digest| !exempt.contains(digest)));
-        if (has_external || doubtful.iter().any(Member::is_external)) && !self.is_suspended(NEW_USERS)
+        if (has_external || doubtful.iter().any(Member::is_external))
+            && !self.is_suspended(NEW_USERS)
         {
             let new = Member { name: NEW_USERS.into(), revoked: true, ..Member::default() };
             doubtful.push(self.find(NEW_USERS)?.unwrap_or(new));

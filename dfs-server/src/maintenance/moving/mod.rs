@@ -9,7 +9,9 @@ use crate::cluster::other_stores;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::number_names::{DATABASE_HOME, HOME, MEMBERS_RESTORED, MOVED};
-use crate::storage::metadata::{self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore};
+use crate::storage::metadata::{
+    self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore,
+};
 use crate::storage::offline::{mark, mark_directory, open_unused};
 use dfs_core::data_dir::{LOCK, LOST_FOUND};
 use dfs_core::identity::FileSystemId;

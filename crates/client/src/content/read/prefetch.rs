@@ -204,9 +204,9 @@ impl CachedTree for PermittedTree<'_> {
 
     fn listing(&self, dir: Ino) -> Option<Arc<Vec<Item>>> {
         let metadata = &self.services.client.metadata;
-        // Listing a directory needs no search permission, but opening its files does.
-        let is_searchable = self.user.is_none() || self.permits(&metadata.attr(dir)?, EXEC)?;
-        Some(metadata.listing(dir).filter(|_| is_searchable)?.items)
+        // The server lists attributes only with search permission, but they can outlast that.
+        let is_closed = metadata.attr(dir).is_some_and(|it| self.permits(&it, EXEC) == Some(false));
+        Some(metadata.listing(dir).filter(|_| !is_closed)?.items)
     }
 
     fn parent(&self, dir: Ino) -> Option<Ino> {

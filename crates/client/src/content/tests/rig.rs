@@ -162,7 +162,7 @@ impl Rig {
             rdwr_lease: RdwrLease::Try,
             rwlock: false,
             multiuser: false,
-cache_user: None,
+            cache_user: None,
             threads: Default::default(),
             passthrough: true,
             lease_wait: Duration::from_secs(5),

@@ -281,7 +281,7 @@ pub fn config(server: Address, cache_dir: PathBuf, patience: RetryPolicy) -> Con
         rdwr_lease: RdwrLease::Try,
         rwlock: false,
         multiuser: false,
-cache_user: None,
+        cache_user: None,
         threads: Default::default(),
         passthrough: true,
         lease_wait: Duration::from_secs(5),

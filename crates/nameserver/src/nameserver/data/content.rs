@@ -130,7 +130,12 @@ impl FileReader {
 
     /// Like [`content`](FileReader::content), for several whole files: as many as fit into one
     /// reply, but at least one. `opened` is that of [`ContentRequest`].
-    pub async fn contents(&self, caller: &Caller, inos: Vec<Ino>, opened: bool) -> Result<Vec<Result<Found>>> {
+    pub async fn contents(
+        &self,
+        caller: &Caller,
+        inos: Vec<Ino>,
+        opened: bool,
+    ) -> Result<Vec<Result<Found>>> {
         self.state.may_read(caller)?;
         let data_max = REPLY_DATA_MAX.into();
         let wanted = ContentRequest { have_ver: 0, data_max, range: Range::ALL, opened };

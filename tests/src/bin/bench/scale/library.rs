@@ -46,7 +46,7 @@ pub fn session(
         rdwr_lease: RdwrLease::Try,
         rwlock: false,
         multiuser: false,
-cache_user: None,
+        cache_user: None,
         threads: Default::default(),
         lease_wait: PATIENCE,
         passthrough: false,
