@@ -22,6 +22,12 @@ fn parse_exactly(text: &str) -> Result<u64, Error> {
     let fraction =
         text.strip_prefix('.').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
     let text = fraction.map_or(text.to_owned(), |fraction| format!("0.{fraction}"));
+    // `parse_size` rounds at the first digit that does not fit, which overflows at this number.
+    let digits = String::from_iter(text.chars().filter(char::is_ascii_digit));
+    let further = digits.trim_start_matches('0').strip_prefix(&u64::MAX.to_string());
+    if further.is_some_and(|digits| !digits.is_empty()) {
+        return Err(Error::InvalidDigit);
+    }
     Config::new().with_binary().parse_size(text)
 }
 
@@ -52,4 +58,12 @@ fn sizes_keep_the_meaning_of_every_released_spelling() {
         assert_eq!((parse(wrong), parse_limit(wrong)), (None, None), "{wrong}");
     }
     assert_eq!((parse("99999999999t"), parse_limit("99999999999t")), (None, Some(u64::MAX)));
+}
+
+#[test]
+fn regression_digit_after_the_largest_size_does_not_wrap() {
+    assert_eq!(parse("18446744073709551615"), Some(u64::MAX));
+    for wrong in ["184467440737095516159", "018_446744073709551615.5k"] {
+        assert_eq!(parse_limit(wrong), None, "{wrong}");
+    }
 }

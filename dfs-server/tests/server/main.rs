@@ -14,6 +14,7 @@ mod hostile;
 mod http;
 mod http_clients;
 mod http_conditions;
+mod http_fuzz;
 mod http_limits;
 mod http_uploads;
 mod import;

@@ -43,6 +43,7 @@ pub const ALL: &[Decoder] = &[
     words::MOUNTS,
     words::OPTIONS,
     words::PINS,
+    words::QUANTITY,
     words::SOURCE,
     stored::ANSWER,
     stored::LOG,

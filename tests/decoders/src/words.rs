@@ -3,8 +3,11 @@
 use crate::{Decoder, unsealed};
 use dfs_core::access::{Acl, Entry, Tag};
 use dfs_core::cache::pins::Pins;
+use dfs_core::glob::IgnoreRules;
+use dfs_core::history::when;
 use dfs_core::holder::Holder;
-use dfs_core::{Ino, mountinfo};
+use dfs_core::time::{self, Timestamp};
+use dfs_core::{Ino, mountinfo, size};
 use dfs_fuse::options::Options;
 use dfs_server::paths::Filter;
 
@@ -40,13 +43,50 @@ pub const ACL: Decoder = Decoder {
     seal: unsealed,
 };
 
-/// Glob patterns sent by clients.
+/// Glob patterns sent by clients, and ignore rules. Each is matched against its own text.
 pub const GLOB: Decoder = Decoder {
     name: "glob",
-    samples: || samples(&["*.rs", "src/**/[!a-c]?.{rs,toml}", "{a,{b,c}*}/\\*", "**"]),
-    read: |input| match Filter::new(true, text(input)?) {
-        Ok(_) => Ok(input.to_vec()),
-        Err(error) => Err(error.to_string()),
+    samples: || {
+        let nested = "{a,x".repeat(100) + "y" + &"}".repeat(100);
+        let classes = "![[:alpha:]ä-ö]\\ /";
+        samples(&["*.rs", "src/**/[!a-c]?.{rs,toml}", "{a,{b,c}*}/\\*", "**", classes, &nested])
+    },
+    read: |input| {
+        let (pattern, mut rules) = (text(input)?, IgnoreRules::default());
+        if rules.add(pattern).is_ok() {
+            rules.ignores(input, true);
+        }
+        let filter = Filter::new(true, pattern).map_err(|error| error.to_string())?;
+        let is_plain = !pattern.contains(['[', '{', '\\']);
+        assert!(filter.matches(input) || !is_plain);
+        filter.matches(&[input, b"\xff"].concat());
+        Ok(input.to_vec())
+    },
+    seal: unsealed,
+};
+
+/// Times, durations and sizes as users type them. The server parses times in paths.
+pub const QUANTITY: Decoder = Decoder {
+    name: "quantity",
+    samples: || {
+        samples(&[
+            "999999999y 999999999ms ago",
+            "yesterday 17:00",
+            "9999-12-31T23:59:59.999999999-23:59",
+            "99999999999",
+            "18446744073709551615s",
+            "18446744073709551615",
+            "1.5e3GiB",
+        ])
+    },
+    read: |input| {
+        let (text, now) = (text(input)?, Timestamp { seconds: 1_800_000_000, nanos: 1 });
+        let parsed = [
+            when::parse(text, now, |utc| utc).map(|time| time.to_string()),
+            time::parse_duration(text, &["", "ms", "s", "m", "h"]).map(|it| format!("{it:?}")),
+            size::parse_limit(text).map(size::format),
+        ];
+        parsed.iter().any(Option::is_some).then(|| input.to_vec()).ok_or("no quantity".into())
     },
     seal: unsealed,
 };

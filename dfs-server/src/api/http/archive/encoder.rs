@@ -15,6 +15,8 @@ use zip::{CompressionMethod, DateTime, ZipWriter};
 const ENTRIES_MAX: usize = 250_000;
 /// The bytes of all their paths, for the same reason.
 const PATH_BYTES_MAX: usize = 32 << 20;
+/// The header of an entry has at most 65,535 bytes, with its name.
+const NAME_BYTES_MAX: usize = 65_000;
 /// The last entry, which lists what was left out.
 const SKIPPED: &str = "dfs-skipped.txt";
 
@@ -62,6 +64,9 @@ impl Encoder {
         let name = escape(path);
         if self.names.contains(&name) {
             return self.skip(path, "another entry has the same name").map(|()| false);
+        }
+        if name.len() > NAME_BYTES_MAX {
+            return self.skip(path, "the path is too long for ZIP").map(|()| false);
         }
         let options = options(attr.mode, attr.mtime)?;
         let started = match attr.kind {
@@ -153,4 +158,19 @@ fn escape(path: &[u8]) -> String {
         text.extend(chunk.invalid().iter().map(|byte| format!("%{byte:02X}")));
     }
     text
+}
+
+#[test]
+fn extreme_names_and_times_do_not_panic() {
+    let times = [i64::MIN, -1, 0, 315_532_799, 4_354_819_200, 253_402_300_799, i64::MAX];
+    for kind in [Kind::File, Kind::Directory, Kind::Symlink] {
+        for (seconds, len) in times.into_iter().zip([1, 21_666, 21_667, 65_535, 65_536, 2, 3]) {
+            let mtime = Timestamp { seconds, nanos: 0 };
+            let attr = Attr { mtime, ..dfs_core::new_inode::blank(dfs_core::Ino(2), kind, mtime) };
+            let mut encoder = Encoder::new();
+            let started = encoder.start(&vec![0xff; len], &attr);
+            assert_eq!(started, Ok(len < 21_667), "{kind:?} {len}");
+            encoder.finish(mtime).unwrap();
+        }
+    }
 }
