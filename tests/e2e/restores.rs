@@ -148,3 +148,24 @@ fn regression_restore_does_not_overwrite_an_upload_that_its_undo_lacks() {
         wait $upload; cmp new b/p/f"#,
     );
 }
+
+#[test]
+fn regression_shared_mount_hides_the_cached_past_of_what_is_private_now() {
+    with_mounts(
+        r#"
+        as 1000 sh -c 'cd a; mkdir -m 700 private; mkdir dir
+            for file in mode moved removed replaced public dir/f; do echo secret > $file; done'
+        sync a/; dfs snapshot create / s; then=$(moment)
+        for mount in a b; do as 1001 grep -r secret $mount/.snapshots/@$then/[dmr]*; done
+        as 1000 sh -c 'cd a; mv moved dir private/; rm removed
+            echo new > new; mv new replaced; chmod 600 mode replaced'
+        for mount in a b; do
+            old=$mount/.snapshots/@$then
+            for file in mode moved removed replaced dir/f; do
+                refused 'Permission denied' as 1001 cat $old/$file
+                as 1000 grep secret $old/$file; as 1001 grep secret $mount/.snapshots/s/$file
+            done
+            refused 'Permission denied' as 1001 ls $old/dir; as 1001 grep secret $old/public
+        done"#,
+    );
+}

@@ -437,3 +437,17 @@ fn regression_trash_counts_what_was_written_after_the_removal_and_gives_up_only_
         sh(w, &server, script);
     });
 }
+
+#[test]
+fn regression_oversized_write_costs_only_the_history_of_its_user() {
+    let script = "
+        head -c 140M /dev/urandom > large; head -c 1M large > part; head -c 9M large > own
+        chmod 644 large part own
+        as 1000 dfs put part /theirs; as 1000 dfs rm /theirs
+        as 1000 dfs put part /shared; as 1000 dfs chmod 666 /shared
+        as 1001 dfs put own /own; as 1001 dfs rm /own
+        refused 'No space' as 1001 dd if=large of=a/shared bs=1M conv=fsync
+        refused 'nothing of yours' as 1001 dfs trash restore /own
+        as 1000 dfs trash list / | grep /theirs; : > a/shared";
+    on_each_server(script, true);
+}

@@ -17,9 +17,11 @@ pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     if needs_read && call.is_other_user() {
         return reply.error(Errno::EACCES);
     }
-    // The kernel's check knows nothing about tickets, and may have used outdated attributes.
-    let is_unchecked =
-        vfs.checks_permissions() || call.is_multiuser() || ino == vfs.root() && !call.is_mounter();
+    // The kernel's check ignores tickets and history, and may have used outdated attributes.
+    let is_unchecked = vfs.checks_permissions()
+        || vfs.is_checked_by_server(ino)
+        || call.is_multiuser()
+        || ino == vfs.root() && !call.is_mounter();
     let (reader, numbers) = ((is_unchecked && needs_read).then(|| call.creds()), call.numbers());
     let call = if reader.is_none() { call.for_mount_point() } else { call };
     let work = async move {

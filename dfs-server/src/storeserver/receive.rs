@@ -26,7 +26,9 @@ impl FileStore {
     /// Sets space aside for an object, and has the name server free some if necessary. If it cannot,
     /// the write decides whether it fits. The announced length of a file has no limit, so it holds
     /// no space.
-    async fn admit(&self, name: &Name, len: u64) -> Result<Admission> {
+    async fn admit(&self, name: &Name, header: &ObjectHeader) -> Result<Admission> {
+        let whole_file = v1::ObjectName { born: header.version, ..v1::ObjectName::default() };
+        let (len, written) = (header.len, header.name.unwrap_or(whole_file));
         let limit = match name {
             Name::Object(_) => STRIPE_UNIT,
             Name::File(_) => self.objects.statfs().map_or(0, |space| space.total),
@@ -48,7 +50,7 @@ impl FileStore {
             if let Some(admission) = admission {
                 return Ok(admission);
             }
-            match self.local.reporter.request_space(self, len).await {
+            match self.local.reporter.request_space(self, written, len).await {
                 Ok(true) => {}
                 // A writer would take `Unavailable` for a fault of this store.
                 Err(error) if error.code.is_repeated() => {
@@ -68,7 +70,7 @@ impl FileStore {
         let header = first.header.clone().unwrap_or_default();
         let name = name_of(&header)?;
         let _permit = self.begin_write().await?;
-        let _admission = Box::pin(self.admit(&name, header.len)).await?;
+        let _admission = Box::pin(self.admit(&name, &header)).await?;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
         let mut writing = ReplicaWriter::start(&self.local, name, header.len, version, 0)?;

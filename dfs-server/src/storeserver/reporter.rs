@@ -339,9 +339,14 @@ impl Reporter {
         }
     }
 
-    /// Has the name server free space for a write of `len` bytes. Returns whether it could.
-    pub(super) async fn request_space(&self, store: &FileStore, len: u64) -> Result<bool> {
-        Ok(Box::pin(self.heartbeat(store, Some(len))).await?.has_room)
+    /// Has the name server free space for the `len` bytes of an object. Returns whether it could.
+    pub(super) async fn request_space(
+        &self,
+        store: &FileStore,
+        object: v1::ObjectName,
+        len: u64,
+    ) -> Result<bool> {
+        Ok(Box::pin(self.heartbeat(store, Some((object, len)))).await?.has_room)
     }
 
     /// Sends a heartbeat and returns the reply.
@@ -350,14 +355,24 @@ impl Reporter {
     }
 
     /// Fails with `Invalid` if the name server is of another file system.
-    async fn heartbeat(&self, store: &FileStore, write: Option<u64>) -> Result<v1::HeartBeatRep> {
+    async fn heartbeat(
+        &self,
+        store: &FileStore,
+        write: Option<(v1::ObjectName, u64)>,
+    ) -> Result<v1::HeartBeatRep> {
+        let (write_object, write) = write.unzip();
         let (needs_space, write_bytes) = (write.is_some(), write.unwrap_or(0));
         let info = store.local.heartbeat_info().await;
         self.0.pending.lock().free_bytes = info.free_bytes;
         let was_draining = info.draining;
         let missing_bytes = write.map_or(0, |len| store.objects.shortfall(len));
-        let request =
-            v1::HeartBeatReq { store: Some(info), needs_space, missing_bytes, write_bytes };
+        let request = v1::HeartBeatReq {
+            store: Some(info),
+            needs_space,
+            missing_bytes,
+            write_bytes,
+            write_object,
+        };
         let limit = if needs_space { RECLAIM } else { TIMEOUT };
         let rep = self.call_leader(limit, request, |mut names, request| async move {
             names.heart_beat(request).await

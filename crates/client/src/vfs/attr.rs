@@ -212,7 +212,9 @@ impl Vfs {
             }
         };
         match permitted {
-            true => Ok(()),
+            // Each lookup checks this. Cached names lead to nothing that can be opened.
+            true if attr.kind == Kind::Directory && mask & access::READ == 0 => Ok(()),
+            true => self.check_history(creds, ino, mask).await,
             false => Err(FsError::new(Code::AccessDenied, format!("no permission on inode {ino}"))),
         }
     }

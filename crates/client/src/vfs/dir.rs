@@ -89,6 +89,8 @@ impl Vfs {
         self.gate_of(ino).await?;
         if ino != self.root {
             self.check_for_squashed(creds, ino, access::READ).await?;
+        } else {
+            self.check_history(creds, ino, access::READ).await?;
         }
         // Otherwise the server checks with the request for the first page.
         let attr = self.client.metadata.attr(ino);

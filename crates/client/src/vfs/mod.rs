@@ -12,6 +12,7 @@ mod dir;
 mod early_attr;
 mod early_create;
 mod early_link;
+mod history;
 mod local_names;
 mod lock;
 mod mount_point;
@@ -77,6 +78,7 @@ pub struct Vfs {
     root_cache: mount_point::RootCache,
     strict: strict::Handles,
     personal: personal::Personal,
+    named_views: history::NamedViews,
     /// Has one receiver for each write-back in progress.
     write_backs: watch::Sender<()>,
 }
@@ -145,6 +147,7 @@ impl Vfs {
             root_cache,
             strict,
             personal,
+            named_views: history::NamedViews::default(),
             write_backs,
         };
         if vfs.client.table().get::<()>(handover::Kind::ChecksPermissions.only()).is_some() {

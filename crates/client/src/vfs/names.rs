@@ -27,6 +27,9 @@ impl Vfs {
         }
         let name = Name::new(name)?;
         let found = self.find(creds, dir, &name).await;
+        if let Ok(Found::Entry(entry)) = &found {
+            self.named_views.record(dir, name.as_bytes(), entry.attr.ino);
+        }
         if self.needs_recheck(dir) {
             match found {
                 Ok(_) | Err(FsError { code: Code::AccessDenied, .. }) => {

@@ -156,6 +156,7 @@ impl Vfs {
         };
         let is_permitted =
             !session.root_squash() || !config.multiuser && metadata.attr(ino).is_some_and(is_clear);
+        let is_permitted = is_permitted && !self.needs_history_check(creds, ino);
         match is_permitted && self.is_strict_now(ino) == Some(false) {
             true => self.content.open_now(creds, ino, flags),
             false => None,
@@ -191,7 +192,8 @@ impl Vfs {
     }
 
     /// With root squashing, checks permissions for operations served without the server. The
-    /// kernel's own check is not enough, because it treats root as privileged.
+    /// kernel's own check is not enough, because it treats root as privileged. Nor is it for
+    /// automatic history.
     pub(super) async fn check_for_squashed(
         &self,
         creds: &Credentials,
@@ -200,7 +202,7 @@ impl Vfs {
     ) -> Result<()> {
         match self.client.session.root_squash() {
             true => self.access(creds, ino, mask).await,
-            false => Ok(()),
+            false => self.check_history(creds, ino, mask).await,
         }
     }
 }

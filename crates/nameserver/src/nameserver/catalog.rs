@@ -409,13 +409,18 @@ pub(super) fn removal(store: &dyn Read, id: u64) -> Result<Option<Removal>> {
     value.map(|value| Removal::from_bytes(&value)).transpose()
 }
 
-/// The newest entry of the trash for an inode, and its ID. It accounts for the inode's bytes.
-pub(super) fn latest_removal(store: &dyn Read, ino: Ino) -> Result<Option<(u64, Removal)>> {
+/// The IDs of the entries of the trash for an inode, oldest first.
+pub(super) fn removal_ids(store: &dyn Read, ino: Ino) -> Result<Vec<u64>> {
     let mut ids = Vec::new();
     Scan::new(Table::RemovalOf.key(&[ino.0]))
         .each(store, |key, _| records::number_in(&key, 1).map(|id| ids.push(id)))?;
+    Ok(ids)
+}
+
+/// The newest entry of the trash for an inode, and its ID. It accounts for the inode's bytes.
+pub(super) fn latest_removal(store: &dyn Read, ino: Ino) -> Result<Option<(u64, Removal)>> {
     // A salvage can discard an entry but not its index row. Earlier entries still need the inode.
-    for id in ids.into_iter().rev() {
+    for id in removal_ids(store, ino)?.into_iter().rev() {
         if let Some(entry) = removal(store, id)? {
             return Ok(Some((id, entry)));
         }

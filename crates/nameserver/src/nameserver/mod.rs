@@ -82,6 +82,7 @@ use data::uploads::UploadManager;
 use data::write::Writer;
 use dfs_core::access::Credentials;
 use dfs_core::callback::Key;
+use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
 use dfs_core::quota::{Account, Limits};
 use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId};
@@ -99,7 +100,7 @@ use session::Sessions;
 pub use session::control::StoresFor;
 use session::traffic::Traffic;
 pub use state::outbox::Message;
-use state::{Shortage, State};
+use state::{Claimant, Shortage, State};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -351,10 +352,13 @@ impl NameServer {
         self.state.free_orphan(ino);
     }
 
-    /// Collects garbage until `has_room`, for a few seconds at most.
+    /// Frees space as for a write by the superuser until `has_room`, for a few seconds at most.
     pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
         // The caller's write reports a lack of space.
-        let _ = self.state.reclaim(Shortage::Data, || (!has_room()).then_some(0)).await;
+        let _ = self
+            .state
+            .reclaim(Shortage::Data, Claimant::User(0), || (!has_room()).then_some(0))
+            .await;
     }
 
     /// Frees space for a file store that is full, and whose disk is not visible here.
@@ -371,11 +375,19 @@ impl NameServer {
         let _ = self.state.reclaim_for_copy().await;
     }
 
-    /// Frees the `missing` bytes of file data, if there are that many. Returns whether it has.
+    /// Frees the `missing` bytes for an object, if there are that many. Returns whether it has.
     #[doc(hidden)]
-    pub async fn reclaim_if_enough(&self, missing: impl Fn() -> Option<u64>) -> Result<bool> {
-        Ok(self.state.can_reclaim(|| missing().unwrap_or(0), Duration::ZERO).await?
-            && self.state.reclaim(Shortage::Data, missing).await?)
+    pub async fn reclaim_if_enough(
+        &self,
+        object: Option<ObjectName>,
+        missing: impl Fn() -> Option<u64>,
+    ) -> Result<bool> {
+        let claimant = match object {
+            Some(name) => state::writers::of_object(&self.state, name).await,
+            None => Claimant::Unknown,
+        };
+        Ok(self.state.can_reclaim(claimant, || missing().unwrap_or(0), Duration::ZERO).await?
+            && self.state.reclaim(Shortage::Data, claimant, missing).await?)
     }
 
     /// Sets the limits of an account. Changes that clients have acknowledged arrive first.

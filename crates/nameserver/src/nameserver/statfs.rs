@@ -1,6 +1,7 @@
 //! The totals that statvfs(3) reports.
 
 use super::catalog::Quota;
+use super::state::Claimant;
 use super::{Caller, NameServer, resolve};
 use dfs_core::attr::Kind;
 use dfs_core::quota::Account;
@@ -29,7 +30,12 @@ impl NameServer {
         let missing = || self.objects.space().map_or(0, |it| wanted.saturating_sub(it.available));
         let fits = wanted <= totals.available_bytes.min(totals.total_bytes)
             && self.state.may_change(caller).is_ok()
-            && Box::pin(self.state.can_reclaim(missing, Duration::ZERO)).await?;
+            && Box::pin(self.state.can_reclaim(
+                Claimant::User(caller.who.uid),
+                missing,
+                Duration::ZERO,
+            ))
+            .await?;
         if fits { Ok(totals) } else { self.statfs_at(caller, ino) }
     }
 

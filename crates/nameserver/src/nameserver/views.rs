@@ -6,7 +6,7 @@
 use super::catalog::Catalog;
 use super::resolve::{self, Context};
 use crate::storage::metadata::past::{At, FINAL};
-use crate::storage::metadata::records::View;
+use crate::storage::metadata::records::{Point, View};
 use crate::storage::metadata::{
     Batch, Dentry, Durability, Inode, MetaStore, Read, Record, Recovered, Reference, Row, Stripe,
 };
@@ -253,6 +253,11 @@ impl Read for StoreWithViews {
 
     fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
         self.store.records(from, to, limit)
+    }
+
+    fn point_of_view(&self, number: u64) -> Result<Option<Point>> {
+        let tables = self.catalog.tables();
+        Ok(tables.views.get(&number).and_then(|view| tables.points.get(&view.point)).cloned())
     }
 }
 

@@ -168,7 +168,11 @@ impl Paths {
     /// Resolves a place that a request has supplied.
     async fn find(&self, session: &EphemeralSession, place: &Place) -> Result<Attr> {
         match place {
-            Place::Path(path) => self.lookup_path(session, path).await?.ok_or_else(not_found),
+            Place::Path(path) => {
+                let attr = self.lookup_path(session, path).await?.ok_or_else(not_found)?;
+                self.server.access.recall_original(&session.caller(), attr.ino).await?;
+                Ok(attr)
+            }
             Place::File(ino) => {
                 let attr = self.reread(session, *ino).await?;
                 self.server

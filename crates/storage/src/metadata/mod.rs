@@ -86,6 +86,14 @@ pub trait Read {
         let _ = (from, to, limit);
         Ok(Vec::new())
     }
+    /// The point that the view with this number shows; `None` if the view has ended.
+    fn point_of_view(&self, number: u64) -> Result<Option<records::Point>> {
+        use records::{Point, Stored, Table, View};
+        let get = |key: Vec<u8>| self.records(&key, &[&key[..], &[0]].concat(), 1);
+        let Some((_, view)) = get(Table::View.key(&[number]))?.pop() else { return Ok(None) };
+        let point = get(Table::Point.key(&[View::from_bytes(&view)?.point]))?.pop();
+        point.map(|(_, point)| Point::from_bytes(&point)).transpose()
+    }
 }
 
 /// The state that a name server loads before it serves.

@@ -241,6 +241,11 @@ impl Point {
         !self.dropped && (self.automatic || self.snapshot.is_some())
     }
 
+    /// Whether it is a snapshot that a user has taken or scheduled.
+    pub fn is_named(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.expires == 0)
+    }
+
     /// The directory whose contents it retains.
     pub fn scope(&self) -> Ino {
         self.snapshot.as_ref().map_or(Ino::ROOT, |snapshot| Ino(snapshot.anchor.dir))

@@ -144,12 +144,14 @@ impl NameServer for Services {
 
     async fn heart_beat(&self, req: Request<HeartBeatReq>) -> Answer<HeartBeatRep> {
         let work = async {
-            let HeartBeatReq { store, needs_space, missing_bytes, write_bytes } = req.into_inner();
+            let HeartBeatReq { store, needs_space, missing_bytes, write_bytes, write_object } =
+                req.into_inner();
+            let object = dfs_proto::convert::object_from(write_object).ok();
             let (cluster, store) = (&self.cluster()?.cluster, store_of(store)?);
             let rep = cluster.beat(store.clone());
             let has_room = needs_space
                 && rep.registered
-                && Box::pin(make_room(cluster, &store, write_bytes, missing_bytes)).await?;
+                && Box::pin(make_room(cluster, &store, object, write_bytes, missing_bytes)).await?;
             Ok(HeartBeatRep { trust: self.trust(), has_room, accepts_parts: true, ..rep })
         };
         self.answer("store_beat", NOBODY, work).await

@@ -1,8 +1,10 @@
 //! Snapshots, automatic history and the trash over time, and who may read them.
 
+mod hard_links;
 mod model;
 mod oversized;
 mod permissions;
+mod present;
 mod shared_directories;
 mod shortage;
 mod site;

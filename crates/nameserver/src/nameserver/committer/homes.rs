@@ -24,11 +24,6 @@ impl Homes {
         Homes { links: LruCache::new(LINKS_MAX), is_indexed: false }
     }
 
-    /// Whether the latest hard link of a file is another name in the directory of this entry.
-    pub fn has_link_in_same_dir(&self, entry: &Dentry) -> bool {
-        self.links.peek(&entry.ino).is_some_and(|link| link.dir == entry.dir && link != entry)
-    }
-
     /// Sets the homes in the `rows` of an operation, and in their `diff`.
     pub fn assign(
         &mut self,

@@ -17,6 +17,7 @@ mod counts;
 mod diff;
 pub(crate) mod feed;
 mod homes;
+mod link_renames;
 pub mod numbers;
 mod recorder;
 mod recount;

@@ -6,6 +6,7 @@ use super::capture::{self, Capture, Sources};
 use super::counts::ReplacedStripes;
 use super::diff::{AttrChange, Diff, linked};
 use super::homes::Homes;
+use super::link_renames::LinkRenames;
 use super::{Edit, Setup};
 use crate::nameserver::catalog::Catalog;
 use crate::nameserver::catalog::unlinked::Charge;
@@ -13,16 +14,15 @@ use crate::nameserver::resolve::lineage;
 use crate::storage::metadata::number_names::INO_LIMIT;
 use crate::storage::metadata::records::{self, Era, Removal, Stored, Table, Totals};
 use crate::storage::metadata::{Batch, MetaStore, Overlay, Read};
+use dfs_core::attr::Kind;
 use dfs_core::quota::{Account, Enforcement, Usage};
 use dfs_core::{Ino, Result};
-
-/// A name that is removed within this many nanoseconds of a link beside it was only renamed.
-const RENAME_BY_LINK: i64 = 1_000_000_000;
 
 /// The state behind the derived records.
 pub(super) struct Recorder {
     accounts: Accounts,
     homes: Homes,
+    link_renames: LinkRenames,
     capture: Capture,
     /// The change of the totals in the batch that is being built.
     totals: Totals,
@@ -43,6 +43,7 @@ impl Recorder {
         Recorder {
             accounts,
             homes,
+            link_renames: LinkRenames::new(),
             capture,
             totals,
             first_new: Ino(0),
@@ -86,7 +87,7 @@ impl Recorder {
             }
         }
         if setup.catalog.tables().is_automatic() {
-            for removal in self.removals(before, &diff, uid)? {
+            for removal in self.removals(before, rows, &diff, uid)? {
                 let id = setup.numbers.new_version(rows);
                 self.totals.trash = self.totals.trash.wrapping_add(removal.cost());
                 rows.records.extend(removal.index_keys(id).map(|key| (key, Some(Vec::new()))));
@@ -113,17 +114,29 @@ impl Recorder {
     }
 
     /// The entries of the trash for the names that an operation removes.
-    fn removals(&self, before: &dyn Read, diff: &Diff, remover: u32) -> Result<Vec<Removal>> {
+    fn removals(
+        &mut self,
+        before: &dyn Read,
+        rows: &Batch,
+        diff: &Diff,
+        remover: u32,
+    ) -> Result<Vec<Removal>> {
+        for (ino, entry) in &diff.added {
+            if let Some(AttrChange { old: Some(old), new: Some(new) }) = diff.inodes.get(ino) {
+                let is_link = new.nlink > old.nlink && new.kind != Kind::Directory;
+                self.link_renames.added(entry, is_link.then_some(new.nlink), self.now);
+            }
+        }
         let mut removals = Vec::new();
         for entry in diff.removed.iter().filter(|entry| !diff.added.contains_key(&entry.ino)) {
             let Some(changed) = diff.inodes.get(&entry.ino) else { continue };
             let Some(old) = &changed.old else { continue };
-            let is_last = linked(&changed.new).is_none();
-            let is_recent = self.now.saturating_sub(records::nanos(old.ctime)) < RENAME_BY_LINK;
-            if !is_last && is_recent && self.homes.has_link_in_same_dir(entry) {
-                continue;
-            }
-            removals.push(Removal {
+            let nlink = linked(&changed.new).map_or(0, |new| new.nlink);
+            let replacement =
+                rows.dentries.get(&(entry.dir, entry.cookie)).and_then(Option::as_ref);
+            let successor =
+                replacement.filter(|new| new.name == entry.name && new.kind == entry.kind);
+            let removal = Removal {
                 dir: entry.dir.0,
                 name: entry.name.as_bytes().to_vec(),
                 ino: entry.ino.0,
@@ -131,9 +144,11 @@ impl Recorder {
                 owner: old.uid,
                 remover,
                 time: self.now,
-                bytes: if is_last { Usage::of(old).bytes.cast_unsigned() } else { 0 },
+                bytes: if nlink == 0 { Usage::of(old).bytes.cast_unsigned() } else { 0 },
                 lineage: lineage(before, entry.dir)?.iter().map(|dir| dir.0).collect(),
-            });
+                successor: successor.map_or(0, |new| new.ino.0),
+            };
+            removals.extend(self.link_renames.removed(entry, nlink, removal));
         }
         Ok(removals)
     }

@@ -4,6 +4,7 @@ use super::uploads::UploadManager;
 use crate::nameserver::locks::leases::Leases;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::session::ephemeral::EphemeralSession;
+use crate::nameserver::state::writers::WriteTarget;
 use dfs_core::{Result, SessionId};
 
 /// An upload of an ephemeral session. Dropping it makes its objects garbage.
@@ -20,8 +21,10 @@ impl<'a> UploadGuard<'a> {
         uploads: &'a UploadManager,
         session: &EphemeralSession,
     ) -> Result<Self> {
-        let sid = session.caller().sid;
+        let caller = session.caller();
+        let (sid, uid) = (caller.sid, caller.who.uid);
         let version = uploads.reserve_version(sid, None).await?;
+        uploads.record_writer(WriteTarget::Upload(version), uid);
         Ok(UploadGuard { uploads, sid, version, ends_on_drop: true })
     }
 

@@ -4,7 +4,7 @@
 
 use super::content::HeldObjects;
 use crate::nameserver::resolve::Place;
-use crate::nameserver::state::{Expendable, Shortage};
+use crate::nameserver::state::{Claimant, Expendable, Shortage};
 use crate::tasks::Tasks;
 use crate::timers::timers;
 use dfs_core::Ino;
@@ -160,12 +160,17 @@ impl InterruptedUploads {
 }
 
 impl Expendable for InterruptedUploads {
-    fn free_space(&self, _: u64, _: Shortage) -> BoxFuture<'_, dfs_core::Result<bool>> {
+    fn free_space(
+        &self,
+        _: u64,
+        _: Shortage,
+        _: Claimant,
+    ) -> BoxFuture<'_, dfs_core::Result<bool>> {
         self.clear();
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    fn measure(&self, _: Shortage, _: u64) -> dfs_core::Result<u64> {
+    fn measure(&self, _: Shortage, _: Claimant, _: u64) -> dfs_core::Result<u64> {
         let retained = self.retained.lock();
         Ok(retained.iter().map(|it| it.prefix.len).fold(0, u64::saturating_add))
     }

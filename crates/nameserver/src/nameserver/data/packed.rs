@@ -6,6 +6,7 @@ use super::write::{FileChange, MountCommit, Writer};
 use crate::nameserver::Caller;
 use crate::nameserver::mutation::Applied;
 use crate::nameserver::op::Commit;
+use crate::nameserver::state::writers::WriteTarget;
 use crate::storage::objects::Objects;
 use dfs_core::extent::{self, Extent, Source};
 use dfs_core::limits::{INLINE_MAX, PACKED_MAX, STRIPE_UNIT};
@@ -43,7 +44,10 @@ impl Packer {
     ) -> Result<(Applied, bool)> {
         let content = match &mut commit.change {
             FileChange::Update(content) => content,
-            FileChange::Create { make, .. } => &mut make.commit,
+            FileChange::Create { make, .. } => {
+                self.uploads.record_writer(WriteTarget::Upload(ver), make.who.uid);
+                &mut make.commit
+            }
         };
         match self.store(content, ver).await {
             Ok(extents) => content.extents = extents,

@@ -119,7 +119,8 @@ impl<'a> UploadStream<'a> {
         self.space = self.uploads.reserve_if_ample(len);
         self.is_base_reserved = kept > 0 && self.space.is_some();
         if self.space.is_none() && len > kept {
-            self.space = Some(Box::pin(self.uploads.reserve_space(len - kept)).await?);
+            let writer = self.session.caller().who.uid;
+            self.space = Some(Box::pin(self.uploads.reserve_space(writer, len - kept)).await?);
         }
         Ok(kept == 0 || self.is_base_reserved)
     }
@@ -286,7 +287,8 @@ impl<'a> UploadStream<'a> {
                 self.guard.insert(UploadGuard::begin(self.uploads, self.session).await?).version()
             }
         };
-        Box::pin(self.uploads.make_room_at_stores()).await?;
+        Box::pin(self.uploads.make_room_at_stores(ObjectName { ino: self.ino, born, n: 0 }))
+            .await?;
         if let Some(space) = &mut self.space {
             space.release(range.len());
         }

@@ -7,7 +7,8 @@ use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::state::closes::CloseWait;
-use crate::nameserver::state::{Expendable, Shortage, State};
+use crate::nameserver::state::writers::{self, WriteTarget};
+use crate::nameserver::state::{Claimant, Expendable, Shortage, State};
 use crate::storage::objects::Admission;
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
@@ -79,22 +80,24 @@ impl UploadManager {
                 Box::pin(closes.before_retry(state, error)).await?;
             }
         }
+        let writer = writers::of_file(&self.state, guard.ino).unwrap_or(caller.who.uid);
         if self.state.objects.is_shared() {
             // The file stores admit the objects. This disk only has to take their commit.
-            let reclaimed = self.state.reclaim_for_commits(|| HEADROOM).await;
+            let reclaimed =
+                self.state.reclaim_for_commits(Claimant::User(writer), || HEADROOM).await;
             let fits = bytes.min(HEADROOM) <= self.state.objects.statfs()?.available;
             require!(fits || reclaimed?, NoSpace, "the disk of the name server is full");
         }
         if was_refused || !self.state.objects.is_shared() {
             // A mount has already accepted this data, so it need not respect reservations.
-            self.check_fits(bytes, || 0).await?;
+            self.check_fits(writer, bytes, || 0).await?;
         }
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
 
     /// Reserves space for an announced upload. Fails with `NoSpace` if it would not fit beside the
     /// other reservations even without history. No history gives way before the data arrives.
-    pub(super) async fn reserve_space(&self, bytes: u64) -> Result<Reservation<'_>> {
+    pub(super) async fn reserve_space(&self, writer: u32, bytes: u64) -> Result<Reservation<'_>> {
         let checked = AtomicU64::new(0);
         let others = || {
             let total = self.reservations.total();
@@ -102,7 +105,7 @@ impl UploadManager {
             total
         };
         loop {
-            self.check_fits(bytes, others).await?;
+            self.check_fits(writer, bytes, others).await?;
             if let Some(added) = self.reservations.add(bytes, checked.load(Ordering::Relaxed)) {
                 return Ok(added);
             }
@@ -122,10 +125,11 @@ impl UploadManager {
         }
     }
 
-    async fn check_fits(&self, bytes: u64, others: impl Fn() -> u64) -> Result<()> {
+    async fn check_fits(&self, writer: u32, bytes: u64, others: impl Fn() -> u64) -> Result<()> {
         let patience = if self.state.objects.is_shared() { STORES_WAIT } else { Duration::ZERO };
         let missing = || self.missing_for(bytes.saturating_add(others()));
-        let fits = Box::pin(self.state.can_reclaim(missing, patience)).await?;
+        let fits =
+            Box::pin(self.state.can_reclaim(Claimant::User(writer), missing, patience)).await?;
         if !fits {
             let beside = if others() > 0 { " beside the uploads in progress" } else { "" };
             fail!(NoSpace, "{bytes} bytes do not fit on the server{beside}");
@@ -247,7 +251,14 @@ impl UploadManager {
     /// Records that a path API client will write a file to the file stores under this version.
     pub fn expect_file(&self, born: u64) {
         let now = self.state.clock.now();
+        // Such a file belongs to the superuser.
+        self.record_writer(WriteTarget::Upload(born), 0);
         self.state.lock().uploads.expect(born, now);
+    }
+
+    /// Records whose history gives way to a write.
+    pub(super) fn record_writer(&self, target: WriteTarget, uid: u32) {
+        self.state.writers.record(target, uid);
     }
 
     /// Records that the expected file has been committed.
@@ -273,22 +284,23 @@ impl UploadManager {
     /// Frees space until an object fits beside those being written. Keep the result until it is
     /// written. If too little can be freed, the write itself decides whether it fits.
     pub async fn admit(&self, name: ObjectName, len: u64) -> Result<Admission> {
-        Box::pin(self.make_room_at_stores()).await?;
+        Box::pin(self.make_room_at_stores(name)).await?;
         let objects = &self.state.objects;
         let missing = || Some(objects.shortfall(len)).filter(|bytes| *bytes > 0);
         loop {
             if let Some(admission) = objects.admit(name, len).await {
                 return Ok(admission);
             }
-            if !self.state.reclaim(Shortage::Data, missing).await? {
+            let claimant = Box::pin(writers::of_object(&self.state, name)).await;
+            if !self.state.reclaim(Shortage::Data, claimant, missing).await? {
                 return Ok(Admission::default());
             }
         }
     }
 
     /// Makes history give way if the file stores are full. Fails with `NoSpace` if they stay so.
-    pub(super) async fn make_room_at_stores(&self) -> Result<()> {
-        make_room_at_stores(&self.state).await
+    pub(super) async fn make_room_at_stores(&self, name: ObjectName) -> Result<()> {
+        make_room_at_stores(&self.state, name).await
     }
 
     /// Starts to write an object, after freeing space for it. The `permit` ends with the write.
@@ -305,7 +317,7 @@ impl UploadManager {
                 match state.objects.write(name, bytes.clone()).await {
                     // Other writes have taken the space.
                     Err(_) if state.objects.are_stores_full() && began.elapsed() < RETRY_MAX => {
-                        make_room_at_stores(&state).await?
+                        make_room_at_stores(&state, name).await?
                     }
                     written => return written,
                 }
@@ -319,9 +331,13 @@ impl UploadManager {
     }
 }
 
-async fn make_room_at_stores(state: &State) -> Result<()> {
+async fn make_room_at_stores(state: &State, name: ObjectName) -> Result<()> {
+    if !state.objects.are_stores_full() {
+        return Ok(());
+    }
+    let claimant = writers::of_object(state, name).await;
     let (began, missing) = (Instant::now(), || state.objects.are_stores_full().then_some(0));
-    while !state.reclaim(Shortage::Data, missing).await? {
+    while !state.reclaim(Shortage::Data, claimant, missing).await? {
         require!(began.elapsed() <= STORES_WAIT, NoSpace, "the file stores are full");
         sleep(STORES_POLL).await;
     }

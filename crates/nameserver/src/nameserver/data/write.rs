@@ -27,6 +27,7 @@ use crate::nameserver::replies::busy;
 use crate::nameserver::resolve::Place;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
+use crate::nameserver::state::writers::WriteTarget;
 use bytes::Bytes;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{self, Extent, ObjectName, Source};
@@ -438,6 +439,7 @@ impl Writer {
                 self.mutator.mutate(caller, mutation).await
             }
             FileChange::Create { make, left_over } => {
+                self.state.writers.record(WriteTarget::File(grant.ino), make.who.uid);
                 self.mutator.make_file(&caller, grant, *make, left_over).await
             }
         }

@@ -12,6 +12,7 @@ use crate::nameserver::state::State;
 use crate::nameserver::state::lock_rights;
 use crate::nameserver::state::machines::Machines;
 use crate::nameserver::state::recall_pause::RecallPause;
+use crate::nameserver::state::writers::WriteTarget;
 use crate::nameserver::{Caller, resolve};
 use dfs_core::access::{READ, WRITE};
 use dfs_core::callback::Key;
@@ -103,6 +104,10 @@ impl Leases {
         // If the file shrinks during the wait, the client finds its token too small and asks again.
         let range = token::required(request.mode, request.range, attr.size);
         let grant = self.wait_for(caller, LeaseRequest { range, ..request }).await?;
+        // A mount takes the lease of an open file again as the superuser.
+        if request.mode == Mode::Write && (!request.opened || caller.who.uid != 0) {
+            self.state.writers.record(WriteTarget::File(request.ino), caller.who.uid);
+        }
         if grant.append
             && self.state.lock().hub.is_known_to_others(caller.sid, Key::Attr(request.ino))
         {

@@ -15,15 +15,16 @@ use super::lookups::{Lookups, PendingPages};
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Mutation;
-use crate::nameserver::resolve::{self, Context, objects_of};
-use crate::nameserver::state::State;
+use crate::nameserver::resolve::{self, Context, PresentAccess, objects_of};
 use crate::nameserver::state::machines::Machines;
+use crate::nameserver::state::{NOBODY, State};
 use crate::nameserver::{Caller, views};
 use crate::storage::metadata::Inode;
-use dfs_core::access::{Credentials, Openers, WRITE};
+use dfs_core::access::{Credentials, Openers, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::callback::{Hold, IntentKey, Key};
 use dfs_core::extent::ObjectName;
+use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
 use std::sync::Arc;
@@ -74,6 +75,7 @@ impl Access {
 
     /// Like [`check_scope`](Access::check_scope), but recalls the directories above before it denies.
     pub(crate) async fn check_scope_undelegated(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        self.recall_original(caller, ino).await?;
         let reached = self.check_scope(caller, ino);
         if !is_denied(&reached) {
             return reached;
@@ -97,6 +99,21 @@ impl Access {
         self.check_scope_undelegated(caller, ino).await?;
         Box::pin(self.coherence.recall_for(caller.sid, ino)).await?;
         check()
+    }
+
+    /// Has the pending changes arrive that decide about the access to an old inode. Those of the
+    /// caller's own session count too, because its client leaves this check to the server.
+    pub(crate) async fn recall_original(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        let Numbered::Old(number, live) = numbered(ino) else { return Ok(()) };
+        let delegated: Vec<Ino> = {
+            let cx = self.state.context(caller);
+            let mut present = PresentAccess::new(&cx, &*self.state.store);
+            present.permits_in_view(number, live, READ)?;
+            let machines = self.state.lock();
+            let delegated = |ino| machines.hub.delegated_from(NOBODY, Key::Attr(ino));
+            present.consulted.into_iter().filter_map(delegated).collect()
+        };
+        Box::pin(self.coherence.end_delegations(&delegated)).await
     }
 
     /// Recalls the directories on the paths to an inode from other sessions.

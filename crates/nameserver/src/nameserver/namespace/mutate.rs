@@ -20,6 +20,7 @@ use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::closes::CloseWait;
 use crate::nameserver::state::recall_pause::RecallPause;
 use crate::nameserver::state::replay::Arrival;
+use crate::nameserver::state::{Claimant, writers};
 use crate::nameserver::state::{NOBODY, State};
 use crate::nameserver::views::{DirAccess, dir_access};
 use crate::storage::metadata::BeforeCommit;
@@ -295,7 +296,7 @@ impl Mutator {
     ) -> Result<Applied> {
         if self.check_room(&*mutation.op, self.bytes_in_flight()).is_err()
             && let reclaimed @ (Ok(false) | Err(_)) =
-                Box::pin(self.state.reclaim_for_commits(|| self.bytes_in_flight())).await
+                Box::pin(self.reclaim_for(caller, mutation)).await
         {
             // The estimate makes history give way in time, but refuses nothing.
             self.check_room(&*mutation.op, 0).map_err(|full| reclaimed.err().unwrap_or(full))?;
@@ -360,6 +361,14 @@ impl Mutator {
             let _ = tx.send(done);
         });
         Ok((turn, rx))
+    }
+
+    async fn reclaim_for(&self, caller: &Caller, mutation: &Mutation) -> Result<bool> {
+        let file = mutation.guards.first().map(|guard| guard.ino);
+        let file = file.or(mutation.drawn.map(|(ino, _)| ino)).filter(|_| !caller.is_ephemeral);
+        let writer = file.and_then(|ino| writers::of_file(&self.state, ino));
+        let claimant = Claimant::User(writer.unwrap_or(caller.who.uid));
+        self.state.reclaim_for_commits(claimant, || self.bytes_in_flight()).await
     }
 
     /// An estimate of the space that admitted changes will take. It can exceed the reserve of a

@@ -252,6 +252,7 @@ impl Reader {
                 .try_for_each(|(entry, _)| self.access.record_lookup(caller, entry.ino))?;
             return Ok((page, self.unpromised()));
         }
+        self.access.recall_original(caller, dir).await?;
         let read = || self.read_page(caller, dir, cookie, limit, want_attrs);
         for _ in 0..REREADS {
             let (page, promised, mut delegated) =

@@ -59,11 +59,15 @@ impl Op for Link {
 
 /// The rule of `fs.protected_hardlinks` (proc_sys_fs(5)): a caller that does not own the inode may
 /// link only a regular file that it can read and write and that runs without set-ID privileges.
-fn demand_safe_source(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<()> {
+pub(crate) fn may_link(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<bool> {
     let is_set_id =
         attr.mode & S_ISUID != 0 || attr.mode & (S_ISGID | S_IXGRP) == S_ISGID | S_IXGRP;
     let is_plain = attr.kind == Kind::File && !is_set_id;
-    if cx.who.owns(attr) || is_plain && resolve::permits(cx, view, attr, READ | WRITE)? {
+    Ok(cx.who.owns(attr) || is_plain && resolve::permits(cx, view, attr, READ | WRITE)?)
+}
+
+fn demand_safe_source(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<()> {
+    if may_link(cx, view, attr)? {
         return Ok(());
     }
     let text = format!("user {} may not link inode {} of another user", cx.who.uid, attr.ino);

@@ -61,6 +61,7 @@ pub use copy_file::{CopyFile, CopyTo};
 pub use create::Create;
 pub use free_orphan::FreeOrphan;
 pub use link::Link;
+pub(crate) use link::may_link;
 pub use make_file::MakeFile;
 pub use mkdir::Mkdir;
 pub use mknod::Mknod;

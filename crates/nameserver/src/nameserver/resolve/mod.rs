@@ -8,6 +8,7 @@ mod entry;
 mod list;
 mod number;
 mod place;
+mod present;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ pub use list::{Page, list};
 pub(super) use number::ancestors;
 pub use number::{demand_path, demand_session_path, searches_all};
 pub use place::{Place, no_directory};
+pub(crate) use present::PresentAccess;
 
 #[deprecated]
 #[doc(hidden)]
@@ -108,8 +110,10 @@ pub fn permits(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Res
     let acl = if listed { acl(view, attr)? } else { None };
     let is_permitted = access::permits(cx.who, attr, acl.as_ref(), mask);
     match numbered(attr.ino) {
-        Numbered::Old(_, live) if is_permitted && attr.kind == Kind::Directory => {
-            permits_now(cx, view, live, mask & !WRITE)
+        Numbered::Old(number, live) if is_permitted => {
+            let is_closed =
+                attr.kind == Kind::Directory && !permits_now(cx, view, live, mask & !WRITE)?;
+            Ok(!is_closed && PresentAccess::new(cx, view).permits_in_view(number, live, mask)?)
         }
         _ => Ok(is_permitted),
     }
@@ -140,10 +144,17 @@ pub fn demand(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Resu
 /// Whether to trust the client's claim that the file was opened with one of the permissions `any`.
 /// The owner is always trusted, as in NFS.
 pub fn could_open(cx: &Context<'_>, view: &dyn Read, attr: &Attr, any: u32) -> Result<bool> {
-    if cx.who.openers == Openers::Anybody || cx.who.uid == attr.uid {
-        return Ok(true);
+    let is_plausible = cx.who.openers == Openers::Anybody
+        || cx.who.uid == attr.uid
+        || cx.who.openers.could_open(attr, acl(view, attr)?.as_ref(), any);
+    match numbered(attr.ino) {
+        Numbered::Old(number, live) if is_plausible && !cx.who.reads_all() => {
+            let mut present = PresentAccess::of_openers(cx, view);
+            Ok(present.permits_in_view(number, live, READ)?
+                || any & EXEC != 0 && present.permits_in_view(number, live, EXEC)?)
+        }
+        _ => Ok(is_plausible),
     }
-    Ok(cx.who.openers.could_open(attr, acl(view, attr)?.as_ref(), any))
 }
 
 /// Like [`demand`] for one permission, but trusts a plausible claim that the file is `opened`.

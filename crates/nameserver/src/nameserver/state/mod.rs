@@ -24,6 +24,7 @@ pub(crate) mod replay;
 mod space;
 pub(crate) mod timers;
 pub(crate) mod uploads;
+pub(crate) mod writers;
 
 use super::catalog::Catalog;
 use super::committer::activity::Activity;
@@ -46,7 +47,7 @@ use dfs_threads::IdleSignal;
 use journal::{Continuation, Entry, Journal, Record, rows_of};
 use machines::Machines;
 pub(super) use space::Attempt;
-pub use space::{Expendable, Shortage};
+pub use space::{Claimant, Expendable, Shortage};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
@@ -80,6 +81,7 @@ pub struct State {
     pub catalog: Arc<Catalog>,
     /// What frees space when collecting garbage is not enough.
     pub expendable: OnceLock<Weak<dyn Expendable>>,
+    pub(crate) writers: writers::Writers,
     /// The error for all changes, once the file system is read-only.
     pub read_only: OnceLock<FsError>,
     /// What gives way before that: the data of uploads that may be resumed.
@@ -131,6 +133,7 @@ impl State {
             activity,
             catalog,
             expendable: OnceLock::new(),
+            writers: writers::Writers::default(),
             read_only: OnceLock::new(),
             resumable: OnceLock::new(),
             postponed: Arc::default(),

@@ -41,19 +41,35 @@ pub enum Shortage {
     Metadata,
 }
 
+/// What needs the space. The history of other users gives way only as far as it exceeds the budget.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Claimant {
+    /// A write by this user.
+    User(u32),
+    /// The headroom, or a write whose user is not known.
+    Unknown,
+    /// The copy of the metadata for the bucket. It protects all users, so all history gives way.
+    MetadataCopy,
+}
+
 /// Data that gives way on a full disk.
 pub trait Expendable: Send + Sync {
     /// Gives up about this many bytes. Returns false if nothing was left.
-    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, Result<bool>>;
+    fn free_space(
+        &self,
+        bytes: u64,
+        shortage: Shortage,
+        claimant: Claimant,
+    ) -> BoxFuture<'_, Result<bool>>;
 
-    /// Gives up the oldest snapshot that precedes a restore, if all of them can free this many
-    /// bytes. Returns whether it has.
-    fn drop_undo_snapshot(&self, _bytes: u64) -> BoxFuture<'_, Result<bool>> {
+    /// Gives up the oldest snapshot that precedes a restore by the claimant, if all of them can free
+    /// this many bytes. Returns whether it has.
+    fn drop_undo_snapshot(&self, _bytes: u64, _claimant: Claimant) -> BoxFuture<'_, Result<bool>> {
         Box::pin(ready(Ok(false)))
     }
 
     /// The bytes that it can free, or at least `enough` of them. Blocks on the metadata store.
-    fn measure(&self, _shortage: Shortage, _enough: u64) -> Result<u64> {
+    fn measure(&self, _shortage: Shortage, _claimant: Claimant, _enough: u64) -> Result<u64> {
         Ok(0)
     }
 
@@ -86,11 +102,15 @@ fn no_space(cause: &str) -> FsError {
 impl State {
     /// Frees space on the local disk until it has its reserve and a `margin` for commits. Returns
     /// whether it had.
-    pub(crate) async fn reclaim_for_commits(&self, margin: impl Fn() -> u64) -> Result<bool> {
+    pub(crate) async fn reclaim_for_commits(
+        &self,
+        claimant: Claimant,
+        margin: impl Fn() -> u64,
+    ) -> Result<bool> {
         let (objects, reserve) = (&self.objects, self.settings.reserve_bytes);
         let shortage =
             if objects.are_on_local_disk() { Shortage::Data } else { Shortage::Metadata };
-        self.reclaim(shortage, || {
+        self.reclaim(shortage, claimant, || {
             // Freeing space does not help a disk that fails.
             let available = objects.statfs().ok()?.available;
             (available < reserve.saturating_add(margin()))
@@ -101,7 +121,7 @@ impl State {
 
     /// Gives up history if a copy of the metadata then fits on the local disk.
     pub(crate) async fn reclaim_for_copy(&self) -> Result<bool> {
-        self.reclaim(Shortage::Metadata, || {
+        self.reclaim(Shortage::Metadata, Claimant::MetadataCopy, || {
             let (copy, room) = (self.store.local_bytes().ok()?, self.objects.local().room().ok()?);
             // Each freed byte also leaves the copy.
             (room < copy + self.settings.reserve_bytes).then(|| copy.saturating_sub(room) / 2)
@@ -110,11 +130,17 @@ impl State {
     }
 
     /// The bytes that history may free, or at least `enough` of them.
-    async fn reclaimable(&self, shortage: Shortage, enough: u64) -> Result<u64> {
+    async fn reclaimable(
+        &self,
+        shortage: Shortage,
+        claimant: Claimant,
+        enough: u64,
+    ) -> Result<u64> {
         let history = self.expendable.get().and_then(Weak::upgrade);
         let Some((state, history)) = self.me.upgrade().zip(history) else { return Ok(0) };
         let kept = self.weakly_held_bytes(shortage).await?;
-        let all = state.read(move |_| history.measure(shortage, enough.saturating_add(kept)));
+        let all =
+            state.read(move |_| history.measure(shortage, claimant, enough.saturating_add(kept)));
         Ok(all.await?.saturating_sub(kept))
     }
 
@@ -126,16 +152,22 @@ impl State {
         Ok(outside.saturating_add(in_trash))
     }
 
-    /// Whether all history together could free this many bytes.
-    pub(crate) async fn history_covers(&self, shortage: Shortage, bytes: u64) -> Result<bool> {
+    /// Whether the history that gives way to the claimant could free this many bytes.
+    pub(crate) async fn history_covers(
+        &self,
+        shortage: Shortage,
+        claimant: Claimant,
+        bytes: u64,
+    ) -> Result<bool> {
         Ok((shortage == Shortage::Data || bytes <= self.store.local_bytes()?)
-            && bytes <= self.reclaimable(shortage, bytes).await?)
+            && bytes <= self.reclaimable(shortage, claimant, bytes).await?)
     }
 
     /// Whether garbage and history can cover the `missing` bytes of file data. Keeps all history.
     /// Repeats its check for at least the time of `patience`.
     pub(crate) async fn can_reclaim(
         &self,
+        claimant: Claimant,
         missing: impl Fn() -> u64,
         patience: Duration,
     ) -> Result<bool> {
@@ -146,7 +178,7 @@ impl State {
             self.flush().await?;
             // Before the collection, so that history which expires meanwhile counts in either.
             let wanted = missing();
-            let history = self.reclaimable(Shortage::Data, wanted).await?;
+            let history = self.reclaimable(Shortage::Data, claimant, wanted).await?;
             if wanted <= history {
                 break;
             }
@@ -173,7 +205,8 @@ impl State {
     /// can cover what is then `missing`.
     async fn collect_for(&self, missing: impl Fn() -> u64) -> Result<()> {
         let uploads = self.resumable.get().and_then(Weak::upgrade);
-        let resumable = uploads.map_or(Ok(0), |it| it.measure(Shortage::Data, u64::MAX))?;
+        let resumable =
+            uploads.map_or(Ok(0), |it| it.measure(Shortage::Data, Claimant::Unknown, u64::MAX))?;
         let waiting = Box::pin(self.collect(Shortage::Data, Garbage::Due)).await?;
         if (1..=waiting.saturating_add(resumable)).contains(&missing()) {
             Box::pin(self.reclaim_unused(Shortage::Data)).await?;
@@ -187,11 +220,12 @@ impl State {
     pub(in crate::nameserver) async fn reclaim(
         &self,
         shortage: Shortage,
+        claimant: Claimant,
         missing: impl Fn() -> Option<u64>,
     ) -> Result<bool> {
         let (mut progressed, mut step) = (Instant::now(), GIVE_WAY_FIRST);
         while missing().is_some() {
-            match Box::pin(self.give_way(shortage, Some(step), &missing)).await? {
+            match Box::pin(self.give_way(shortage, claimant, Some(step), &missing)).await? {
                 Attempt::HasRoom => break,
                 Attempt::GaveWay if step < GIVE_WAY_MAX => {
                     (progressed, step) = (Instant::now(), step * 2);
@@ -209,6 +243,7 @@ impl State {
     pub(in crate::nameserver) async fn give_way(
         &self,
         shortage: Shortage,
+        claimant: Claimant,
         write_step: Option<u64>,
         missing: impl Fn() -> Option<u64>,
     ) -> Result<Attempt> {
@@ -241,15 +276,15 @@ impl State {
         let weakly_held = self.weakly_held_bytes(shortage).await?;
         let can_help = match shortage {
             // Such a disk is often filled by something else, which history cannot make up for.
-            Shortage::Metadata => self.history_covers(shortage, bytes).await?,
+            Shortage::Metadata => self.history_covers(shortage, claimant, bytes).await?,
             Shortage::Data if self.objects.are_on_local_disk() && weakly_held == 0 => true,
             // Small files take no space in file stores or a bucket.
-            Shortage::Data => self.history_covers(shortage, 1).await?,
+            Shortage::Data => self.history_covers(shortage, claimant, 1).await?,
         };
         let may_drop_undo = shortage == Shortage::Data && write_step.is_some() && bytes > in_trash;
         let gave_way = can_help
-            && (history.free_space(bytes.max(write_step.unwrap_or(0)), shortage).await?
-                || may_drop_undo && history.drop_undo_snapshot(bytes).await?);
+            && (history.free_space(bytes.max(write_step.unwrap_or(0)), shortage, claimant).await?
+                || may_drop_undo && history.drop_undo_snapshot(bytes, claimant).await?);
         Ok(match gave_way {
             true => Attempt::GaveWay,
             false if bytes <= in_trash => awaiting_mounts(),
@@ -283,7 +318,7 @@ impl State {
     /// after a long operation. Fails if the free space may not include all the rest.
     pub(in crate::nameserver) async fn reclaim_unused(&self, shortage: Shortage) -> Result<u64> {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
-            uploads.free_space(u64::MAX, Shortage::Data).await?;
+            uploads.free_space(u64::MAX, Shortage::Data, Claimant::Unknown).await?;
         }
         // What readers hold is in use like an open file, unless a backup holds everything.
         let were_all_held = self.lock().uploads.are_all_held();

@@ -1,6 +1,8 @@
 //! Maintains history: takes snapshots, thins points, expires the trash and prunes past rows
 //! (`docs/internals/design/history.md`). The committer records history, and `views` reads it.
 
+mod displacement;
+mod holdings;
 mod prune;
 mod reclaimable;
 mod retained;
@@ -19,7 +21,7 @@ pub use snapshots::SnapshotKind;
 
 use super::coherence::Coherence;
 use super::committer::Edit;
-use super::state::{Expendable, Shortage, State};
+use super::state::{Claimant, Expendable, Shortage, State};
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::records::{Queue, Settings, Stored, Table, Totals};
 use dfs_core::{BootTime, Code, Ino, Result};
@@ -56,6 +58,8 @@ pub struct Timeline {
     /// What snapshots retained at the last count.
     count: Mutex<retained::Count>,
     queues: Arc<Queues>,
+    /// The budget is not enforced again before this time.
+    next_survey: Mutex<BootTime>,
 }
 
 /// The records that maintenance deletes in order.
@@ -77,6 +81,7 @@ impl Timeline {
             capacity: AtomicU64::new(0),
             count: Mutex::default(),
             queues: Arc::default(),
+            next_survey: Mutex::default(),
         });
         state.expendable.get_or_init(|| Arc::downgrade(&timeline) as Weak<dyn Expendable>);
         timeline
@@ -177,18 +182,26 @@ impl Timeline {
 }
 
 impl Expendable for Timeline {
-    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, Result<bool>> {
+    fn free_space(
+        &self,
+        bytes: u64,
+        shortage: Shortage,
+        claimant: Claimant,
+    ) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            let freed = self.free(bytes, shortage).await;
+            let freed = self.free(bytes, shortage, claimant).await;
             freed.inspect_err(|error| tracing::warn!(%error, "cannot free history"))
         })
     }
 
-    fn drop_undo_snapshot(&self, bytes: u64) -> BoxFuture<'_, Result<bool>> {
+    fn drop_undo_snapshot(&self, bytes: u64, claimant: Claimant) -> BoxFuture<'_, Result<bool>> {
         let tables = self.state.catalog.tables();
-        let oldest = tables.snapshots().find(|(.., it)| it.expires != 0).map(|(id, ..)| id);
+        let mut own = tables.snapshots().filter(|(.., it)| claimant == Claimant::User(it.creator));
+        let oldest = own.find(|(_, point, _)| !point.is_named()).map(|(id, ..)| id);
         Box::pin(async move {
-            if oldest.is_none() || !self.state.history_covers(Shortage::Data, bytes).await? {
+            if oldest.is_none()
+                || !self.state.history_covers(Shortage::Data, claimant, bytes).await?
+            {
                 return Ok(false);
             }
             tracing::warn!(bytes, "the snapshot before a restore gives way to a write");
@@ -205,7 +218,8 @@ impl Expendable for Timeline {
         })
     }
 
-    fn measure(&self, shortage: Shortage, enough: u64) -> Result<u64> {
-        reclaimable::measure(&self.state, shortage, enough)
+    fn measure(&self, shortage: Shortage, claimant: Claimant, enough: u64) -> Result<u64> {
+        let protected = self.protected_bytes(shortage, claimant)?;
+        reclaimable::measure(&self.state, shortage, (claimant, protected), enough)
     }
 }

@@ -1,6 +1,8 @@
 //! Plans what becomes of past rows whose point is gone: each moves to the latest earlier point that
 //! needs it, or is deleted.
 
+mod evict;
+
 use super::Queues;
 use crate::nameserver::catalog::{Catalog, latest_removal};
 use crate::nameserver::old_paths::live_dir;
@@ -29,11 +31,6 @@ pub enum Keep {
     Snapshots,
     /// None does.
     Nothing,
-}
-
-/// Whether a point is a snapshot that a user has taken or scheduled.
-pub(super) fn is_named(point: &Point) -> bool {
-    point.snapshot.as_ref().is_some_and(|snapshot| snapshot.expires == 0)
 }
 
 fn is_directory(row: &PastRow) -> bool {
@@ -138,7 +135,7 @@ impl<'a> Plan<'a> {
     /// A plan in which only named snapshots retain rows.
     pub fn for_named_snapshots(store: &'a dyn Read, catalog: &Catalog) -> Plan<'a> {
         let mut plan = Plan::for_snapshots(store, catalog);
-        plan.points.values_mut().for_each(|point| point.dropped |= !is_named(point));
+        plan.points.values_mut().for_each(|point| point.dropped |= !point.is_named());
         plan
     }
 
@@ -291,7 +288,7 @@ impl<'a> Plan<'a> {
 
     fn needs_rows(&self, point: &Point) -> bool {
         let is_spared =
-            if self.purged.is_empty() { point.snapshot.is_some() } else { is_named(point) };
+            if self.purged.is_empty() { point.snapshot.is_some() } else { point.is_named() };
         point.is_retained() && (is_spared || !self.spares_only_snapshots)
     }
 

@@ -1,8 +1,9 @@
-//! Measures the space that giving up all automatic history and the trash would free. Their totals
-//! do not tell, because they include data that a file or a named snapshot shares.
+//! Measures the space that automatic history and the trash can free for a write. Their totals do
+//! not tell, because they include data that a file or a named snapshot shares.
 
+use super::holdings::Owners;
 use super::prune::Plan;
-use crate::nameserver::state::{Shortage, State};
+use crate::nameserver::state::{Claimant, Shortage, State};
 use crate::storage::metadata::Read;
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
 use crate::storage::metadata::records::Scan;
@@ -15,22 +16,31 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Past rows in one read. Each can have 64 KiB of data, and every waiting upload reads its own.
 const PAGE: usize = 32;
 /// The space of a row beside its value: its key, its indexes and its part of an entry of the trash.
-const ROW_OVERHEAD: u64 = 256;
+pub(super) const ROW_OVERHEAD: u64 = 256;
 
-/// The bytes that history can free. Reads past rows until it has found `enough`.
-pub(super) fn measure(state: &State, shortage: Shortage, enough: u64) -> Result<u64> {
+/// The bytes that the claimant's history can free, and that of the others beyond the `protected`
+/// bytes. Reads past rows until it has found `enough`.
+pub(super) fn measure(
+    state: &State,
+    shortage: Shortage,
+    (claimant, protected): (Claimant, u64),
+    enough: u64,
+) -> Result<u64> {
     let counts_rows = shortage == Shortage::Metadata || state.objects.are_on_local_disk();
     let mut plan = match shortage {
         Shortage::Data => Plan::for_named_snapshots(&*state.store, &state.catalog),
         Shortage::Metadata => Plan::for_snapshots(&*state.store, &state.catalog),
     };
     let mut scan = Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec());
-    let (mut bytes, mut previous, mut objects) = (0, None, SeenObjects::default());
-    while bytes < enough
+    let (mut previous, mut owners) = (None, Owners::new(&*state.store));
+    let (mut own, mut all) = (Tally::default(), Tally::default());
+    let total = |own: &Tally, all: &Tally| own.bytes.max(all.bytes.saturating_sub(protected));
+    while total(&own, &all) < enough
         && let page @ [_, ..] = &scan.page(&*state.store, PAGE)?[..]
     {
         for (key, value) in page {
             let row = PastRow::decode(key, value)?;
+            let is_own = owners.of(&row)?.map(Claimant::User) == Some(claimant);
             let earlier = previous.replace((row.key.clone(), row.point));
             let after = earlier.filter(|(key, _)| *key == row.key).map_or(0, |(_, point)| point);
             let stays_in_trash = shortage == Shortage::Metadata
@@ -39,22 +49,33 @@ pub(super) fn measure(state: &State, shortage: Shortage, enough: u64) -> Result<
             if stays_in_trash || plan.is_in_snapshot(&row, after)? {
                 continue;
             }
-            if counts_rows {
-                bytes += value.len() as u64 + ROW_OVERHEAD;
-            }
-            if shortage == Shortage::Data {
-                objects.add(&row);
+            for tally in [&mut all].into_iter().chain(is_own.then_some(&mut own)) {
+                if counts_rows {
+                    tally.bytes += value.len() as u64 + ROW_OVERHEAD;
+                }
+                if shortage == Shortage::Data {
+                    tally.objects.add(&row);
+                }
             }
         }
-        bytes += objects.take_unshared(state)?;
+        for tally in [&mut own, &mut all] {
+            tally.bytes += tally.objects.take_unshared(state)?;
+        }
     }
-    Ok(bytes)
+    Ok(total(&own, &all))
 }
 
 /// Whether a live or removed file has more data than the metadata stores inline.
 pub(super) fn is_large(store: &dyn Read, ino: Ino) -> Result<bool> {
     let last = At { store, point: FINAL }.inode(ino)?;
     Ok(last.is_some_and(|row| Usage::of(&row.attr).bytes.cast_unsigned() > INLINE_MAX))
+}
+
+/// The bytes that some rows can free.
+#[derive(Default)]
+struct Tally {
+    bytes: u64,
+    objects: SeenObjects,
 }
 
 /// The objects that expendable rows refer to.

@@ -4,7 +4,7 @@
 //! after it are gone. A count therefore reads the past stripes.
 
 use super::Timeline;
-use super::prune::{Plan, is_named};
+use super::prune::Plan;
 use crate::nameserver::catalog::Tables;
 use crate::nameserver::resolve::lineage;
 use crate::nameserver::state::State;
@@ -64,7 +64,7 @@ struct Basis {
 
 impl Basis {
     fn of(tables: &Tables) -> Basis {
-        let named = tables.snapshots().filter(|(_, point, _)| is_named(point));
+        let named = tables.snapshots().filter(|(_, point, _)| point.is_named());
         let creators = named.map(|(id, _, record)| (id, record.creator)).collect();
         Basis { past_changes: tables.past_changes, creators }
     }

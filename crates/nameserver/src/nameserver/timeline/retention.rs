@@ -1,15 +1,15 @@
 //! Decides which points and entries of the trash end: by age, by budget, and on a full disk.
 
+use super::displacement::Displacement;
+use super::holdings::survey;
 use super::prune::Plan;
-use super::reclaimable::is_large;
 use super::{Timeline, trash};
 use crate::nameserver::catalog::Tables;
 use crate::nameserver::committer::Edit;
 use crate::nameserver::eras::{PROGRESS, TOLERANCE};
-use crate::nameserver::state::{Attempt, Shortage};
+use crate::nameserver::state::{Attempt, Claimant, Shortage};
 use crate::storage::metadata::Batch;
-use crate::storage::metadata::records::{self, Era, Point, Removal, Scan, Stored, Table, Totals};
-use dfs_core::attr::Kind;
+use crate::storage::metadata::records::{self, Era, Point, Removal, Stored, Table, Totals};
 use dfs_core::history::retention::{self, BUDGET_GRACE, DAY};
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
@@ -25,6 +25,10 @@ const PROGRESS_EVERY: i64 = 3600 * SECOND;
 const METADATA_SLACK: u64 = 64 << 20;
 /// Entries of the trash in one commit.
 const PAGE: usize = 256;
+/// The pause after a survey for the budget is this many times as long as the survey.
+const PAUSE_FACTOR: u32 = 20;
+/// At least this part of history gives way at a time, because choosing it reads all history.
+const LEAST_PART: i64 = 64;
 
 /// Marks points as dropped, and ends their views.
 pub(super) fn drop_points(tables: &Tables, ids: impl Iterator<Item = u64>, batch: &mut Batch) {
@@ -63,7 +67,7 @@ impl Timeline {
         self.write(batch, Totals::default()).await
     }
 
-    fn totals(&self) -> Totals {
+    pub(super) fn totals(&self) -> Totals {
         self.state.catalog.tables().totals
     }
 
@@ -169,42 +173,6 @@ impl Timeline {
         self.write(batch, totals).await.map(|()| is_any)
     }
 
-    /// Like [`shrink_trash`](Self::shrink_trash), but skips the entries that would not relieve the
-    /// shortage, such as a file that a mount holds.
-    async fn free_trash(&self, before: i64, wanted: i64, shortage: Shortage) -> Result<bool> {
-        let held = self.state.lock().hub.held_orphans();
-        if held.is_empty() && shortage == Shortage::Data {
-            return self.shrink_trash(before, wanted).await;
-        }
-        let selection = self.state.read(move |state| {
-            let stays = |ino| -> Result<bool> {
-                Ok(held.contains(&ino)
-                    || shortage == Shortage::Metadata && is_large(&*state.store, ino)?)
-            };
-            let mut bytes = wanted;
-            let (mut scan, mut ids) = (Scan::new(Table::Removal.key(&[])), BTreeSet::new());
-            while bytes > 0
-                && let page @ [_, ..] = &scan.page(&*state.store, PAGE)?[..]
-            {
-                for (key, value) in page {
-                    let (id, removal) = (records::number_in(key, 0)?, Removal::from_bytes(value)?);
-                    let is_earlier = state.catalog.tables().eras.steady(id, removal.time) < before;
-                    if bytes > 0 && is_earlier && !stays(Ino(removal.ino))? {
-                        ids.insert(id);
-                        // A directory stays while a remaining file needs it.
-                        if removal.inode_kind() != Kind::Directory {
-                            bytes -= removal.cost();
-                        }
-                    }
-                }
-            }
-            Ok((ids, bytes < wanted))
-        });
-        let (ids, has_files) = selection.await?;
-        // A concurrent write may remove the same files, which does not mean that none is left.
-        Ok(self.forget(ids).await? > 0 || has_files)
-    }
-
     /// Removes the entries of the trash that are too old.
     pub(super) async fn expire(&self) -> Result<()> {
         let Some(settings) = self.state.catalog.tables().settings else { return Ok(()) };
@@ -234,7 +202,7 @@ impl Timeline {
     }
 
     /// Drops the oldest automatic point, if its state had ended by `before`.
-    async fn drop_oldest(&self, before: i64) -> Result<bool> {
+    pub(super) async fn drop_oldest(&self, before: i64) -> Result<bool> {
         self.drop_where(|tables| {
             let mut points = tables.automatic();
             let oldest = points
@@ -252,9 +220,33 @@ impl Timeline {
         // File stores need time to register.
         let is_known = self.state.clock.now().since(self.started) >= IN_USE
             || self.state.catalog.settings()?.budget != 0;
-        let excess =
-            || (self.totals().automatic + self.totals().trash).saturating_sub_unsigned(budget);
-        while is_known && excess() > 0 {
+        if is_known && self.excess_over(budget) > 0 {
+            Box::pin(self.expire_excess(budget, before)).await?;
+        }
+        self.state.shrink_metadata(METADATA_SLACK).await;
+        self.keep_headroom(Shortage::Data).await?;
+        self.keep_headroom(Shortage::Metadata).await
+    }
+
+    fn excess_over(&self, budget: u64) -> i64 {
+        (self.totals().automatic + self.totals().trash).saturating_sub_unsigned(budget)
+    }
+
+    /// Deletes the oldest history that precedes `before` until the rest fits the budget. A user who
+    /// exceeds the budget alone does not count against the others.
+    async fn expire_excess(&self, budget: u64, before: i64) -> Result<()> {
+        let began = self.state.clock.now();
+        if began < *self.next_survey.lock().expect("no panic under this lock") {
+            return Ok(());
+        }
+        let holdings = self.state.read(|state| survey(state, Shortage::Data)).await?;
+        let now = self.state.clock.now();
+        *self.next_survey.lock().expect("no panic under this lock") =
+            now + now.since(began) * PAUSE_FACTOR;
+        let displacement = Displacement { timeline: self, shortage: Shortage::Data, before };
+        let spared = displacement.limit_large_users(holdings, budget).await?;
+        let excess = || self.excess_over(budget.saturating_add(spared));
+        while excess() > 0 {
             // The older of the two goes first.
             let oldest = {
                 let tables = self.state.catalog.tables();
@@ -268,21 +260,21 @@ impl Timeline {
             }
             self.prune().await?;
         }
-        self.state.shrink_metadata(METADATA_SLACK).await;
-        self.keep_headroom(Shortage::Data).await?;
-        self.keep_headroom(Shortage::Metadata).await
+        Ok(())
     }
 
     async fn keep_headroom(&self, shortage: Shortage) -> Result<()> {
         let (state, deficit) = (&self.state, self.headroom_deficit(shortage)?);
         if self.expendable() <= 0
             || deficit == 0
-            || shortage == Shortage::Metadata && !state.history_covers(shortage, deficit).await?
+            || shortage == Shortage::Metadata
+                && !state.history_covers(shortage, Claimant::Unknown, deficit).await?
         {
             return Ok(());
         }
         let missing = || self.headroom_deficit(shortage).ok().filter(|bytes| *bytes > 0);
-        let freed = match Box::pin(state.give_way(shortage, None, missing)).await {
+        let freed = match Box::pin(state.give_way(shortage, Claimant::Unknown, None, missing)).await
+        {
             Ok(Attempt::GaveWay) => Box::pin(state.reclaim_unused(shortage)).await.map(drop),
             other => other.map(drop),
         };
@@ -312,27 +304,46 @@ impl Timeline {
         automatic.saturating_add(snapshots).saturating_add(trash)
     }
 
-    /// Gives up about `bytes`: automatic points first, then the trash. Returns whether anything was
-    /// left.
-    pub(super) async fn free(&self, bytes: u64, shortage: Shortage) -> Result<bool> {
+    /// The bytes of other users' history that do not give way to a claimant.
+    pub(super) fn protected_bytes(&self, shortage: Shortage, claimant: Claimant) -> Result<u64> {
+        match (claimant, shortage) {
+            (Claimant::MetadataCopy, _) => Ok(0),
+            (_, Shortage::Data) => self.budget(),
+            // The budget can exceed this disk.
+            (_, Shortage::Metadata) => {
+                Ok(retention::default_budget(self.state.objects.statfs()?.total))
+            }
+        }
+    }
+
+    /// Gives up about `bytes`: the claimant's history first, and then what exceeds the budget,
+    /// beginning with the user who has most. Returns whether anything was left.
+    pub(super) async fn free(
+        &self,
+        bytes: u64,
+        shortage: Shortage,
+        claimant: Claimant,
+    ) -> Result<bool> {
         if bytes == 0 || self.state.catalog.tables().settings.is_none() {
             return Ok(false);
         }
-        let (trash, target) =
-            (self.totals().trash, self.expendable().saturating_sub_unsigned(bytes));
+        let Totals { automatic, trash, .. } = self.totals();
+        let used = automatic.saturating_add(trash);
+        let bytes = bytes.max((used / LEAST_PART).max(0).cast_unsigned());
+        let target = self.expendable().saturating_sub_unsigned(bytes);
         self.thin().await?;
-        let (was_pruned, mut is_any) = (self.prune().await?, false);
+        let (was_pruned, protected) =
+            (self.prune().await?, self.protected_bytes(shortage, claimant)?);
+        if claimant == Claimant::Unknown && used.saturating_sub_unsigned(protected) <= 0 {
+            return Ok(was_pruned);
+        }
         if self.totals().automatic > 0 {
             self.seal().await?;
         }
-        let began = self.now() + TOLERANCE;
-        while self.expendable() > target
-            && (self.drop_oldest(began).await?
-                || self.free_trash(began, self.expendable() - target, shortage).await?)
-        {
-            is_any = true;
-            self.prune().await?;
-        }
+        let displacement =
+            Displacement { timeline: self, shortage, before: self.now() + TOLERANCE };
+        let is_any = self.expendable() > target
+            && Box::pin(displacement.free(target, claimant, protected)).await?;
         if is_any {
             let trash_bytes = (trash - self.totals().trash).max(0);
             tracing::warn!(

@@ -1,7 +1,7 @@
 //! Reads the trash by path, and removes entries from it.
 
 use super::Timeline;
-use super::prune::{Keep, Plan, is_named};
+use super::prune::{Keep, Plan};
 use super::trash_index::Index;
 use crate::nameserver::catalog::{latest_removal, removal};
 use crate::nameserver::old_paths::live_dir;
@@ -311,7 +311,7 @@ impl Timeline {
             (erased, spared) = counts;
             self.write(batch, totals).await?;
             drop(editing);
-            let is_affected = |point: &Point| keep == Keep::Nothing || !is_named(point);
+            let is_affected = |point: &Point| keep == Keep::Nothing || !point.is_named();
             self.coherence.invalidate_in_views(&dirs, &files, is_affected).await?;
         }
         Ok((erased, spared))

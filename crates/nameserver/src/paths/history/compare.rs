@@ -1,9 +1,10 @@
 //! Compares old inodes with live ones for a restore: what the caller may copy, and what would give
 //! other users more access than they had.
 
-use crate::nameserver::resolve::{self, Context};
+use crate::nameserver::resolve::{self, Context, PresentAccess};
 use crate::storage::metadata::Read;
 use crate::storage::metadata::past::{At, FINAL};
+use crate::storage::metadata::records::Point;
 use dfs_core::access::{self, EXEC, Privilege, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::{self, Extent};
@@ -17,6 +18,8 @@ use dfs_core::{Code, FsError, Ino, Result};
 pub(super) struct Trees<'a> {
     pub cx: &'a Context<'a>,
     pub old: At<'a>,
+    /// The point of the old tree; `None` for the trash.
+    pub point: Option<&'a Point>,
     pub live: &'a dyn Read,
 }
 
@@ -45,7 +48,7 @@ pub(super) fn extents_of(view: &dyn Read, attr: &Attr) -> Result<Vec<Extent>> {
 
 impl<'a> Trees<'a> {
     pub fn new(cx: &'a Context<'a>, store: &'a dyn Read, point: u64) -> Trees<'a> {
-        Trees { cx, old: At { store, point }, live: store }
+        Trees { cx, old: At { store, point }, point: None, live: store }
     }
 
     /// The attributes of a live inode that has a name.
@@ -78,7 +81,8 @@ impl<'a> Trees<'a> {
         if is_dir(old) && !resolve::permits_now(cx, self.live, old.ino, mask)? {
             return Ok(false);
         }
-        Ok(who.owns(old) || resolve::permits(cx, &self.old, old, mask)?)
+        Ok((who.owns(old) || resolve::permits(cx, &self.old, old, mask)?)
+            && PresentAccess::new(cx, self.live).permits(self.point, old.ino, mask)?)
     }
 
     /// Whether the caller may change the entries of a live directory to those of an old one, or

@@ -211,7 +211,7 @@ impl Paths {
         let task = Task::Start { old, live: live.as_ref().map(|live| live.ino) };
         let mut plan =
             Plan::new(point, vec![(to.unwrap_or(&request.path).to_vec(), task)], to.is_some());
-        plan.keeps_private = is_version;
+        (plan.record, plan.keeps_private) = (self.server.catalog.use_point(point), is_version);
         let (counts, undo_snapshot) = self.execute(request, plan, live.is_some()).await?;
         if let Some(dir) = live.filter(|live| live.kind == Kind::Directory)
             && (counts.restored, counts.removed) == (0, 0)

@@ -170,7 +170,7 @@ impl Paths {
         let result = async {
             let request = self.request(user, place).await?;
             request.may_change()?;
-            let versions = self.versions_of(&request).await?;
+            let versions = self.all_versions_of(&request).await?;
             if versions.iter().any(|version| version.source == "current") {
                 fail!(Exists, "the file still exists: remove it first");
             }

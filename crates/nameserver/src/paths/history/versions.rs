@@ -4,14 +4,16 @@
 use super::Request;
 use crate::nameserver::NameServer;
 use crate::nameserver::old_paths::{Location, is_hidden};
-use crate::nameserver::resolve::{self, Context};
+use crate::nameserver::resolve::{self, Context, PresentAccess};
 use crate::nameserver::timeline::trash;
 use crate::paths::{Paths, Place, User};
 use crate::storage::metadata::Read;
 use crate::storage::metadata::past::{At, FINAL};
+use dfs_core::access::READ;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// A version of a file.
@@ -27,21 +29,21 @@ pub struct Version {
     pub(super) point: u64,
 }
 
-/// All retained versions of a location, which has `path` for the caller, oldest first.
-pub(super) fn versions(
+/// The retained versions of a location, which has `path` for the caller. Several sources can report
+/// one version.
+fn find(
     cx: &Context<'_>,
     server: &NameServer,
     location: &Location,
     path: &[Name],
 ) -> Result<Vec<Version>> {
     let store = &*server.store;
-    let mut found = BTreeMap::new();
-    // Of several sources of a version, the last one is reported.
+    let mut found = Vec::new();
     let mut add = |attr: Option<Attr>, point, source: &str| {
         let Some(attr) = attr.filter(|attr| attr.kind != Kind::Directory) else { return };
         let key = (attr.content_ver, attr.ino);
         let id = crc32c::crc32c(&[key.0.to_be_bytes(), key.1.0.to_be_bytes()].concat());
-        found.insert(key, Version { id: format!("{id:08x}"), attr, source: source.into(), point });
+        found.push(Version { id: format!("{id:08x}"), attr, source: source.into(), point });
     };
     let mut points = Vec::from_iter(server.catalog.tables().points.clone());
     points.sort_by_key(|(_, point)| point.snapshot.is_some());
@@ -65,9 +67,34 @@ pub(super) fn versions(
     {
         add(resolve::lookup(cx, store, dir.ino, name)?, FINAL, "current");
     }
-    let mut versions: Vec<Version> = found.into_values().collect();
+    Ok(found)
+}
+
+/// Leaves out the versions that the present permissions hide from the caller.
+fn without_hidden(
+    cx: &Context<'_>,
+    server: &NameServer,
+    mut found: Vec<Version>,
+) -> Result<Vec<Version>> {
+    let (mut present, mut shown) = (PresentAccess::new(cx, &*server.store), Vec::new());
+    // The newest file first, because the results for its predecessors follow from it.
+    found.sort_by_key(|version| Reverse(version.attr.ino));
+    for version in found {
+        let point = server.catalog.tables().points.get(&version.point).cloned();
+        if version.source == "current" || present.permits(point.as_ref(), version.attr.ino, READ)? {
+            shown.push(version);
+        }
+    }
+    Ok(shown)
+}
+
+/// Each version with the last of its sources, oldest first.
+fn distinct(found: Vec<Version>) -> Vec<Version> {
+    let keyed = |version: Version| ((version.attr.content_ver, version.attr.ino), version);
+    let by_key: BTreeMap<_, _> = found.into_iter().map(keyed).collect();
+    let mut versions = Vec::from_iter(by_key.into_values());
     versions.sort_by_key(|version| version.source == "current");
-    Ok(versions)
+    versions
 }
 
 impl Paths {
@@ -78,9 +105,23 @@ impl Paths {
     }
 
     pub(super) async fn versions_of(&self, request: &Request) -> Result<Vec<Version>> {
+        self.filtered_versions(request, without_hidden).await
+    }
+
+    /// Like [`versions_of`](Paths::versions_of), with those that the caller may not read.
+    pub(super) async fn all_versions_of(&self, request: &Request) -> Result<Vec<Version>> {
+        self.filtered_versions(request, |_, _, all| Ok(all)).await
+    }
+
+    async fn filtered_versions(
+        &self,
+        request: &Request,
+        filter: fn(&Context<'_>, &NameServer, Vec<Version>) -> Result<Vec<Version>>,
+    ) -> Result<Vec<Version>> {
         let (location, path) = (request.location.clone(), request.path.clone());
-        let read =
-            self.read_as(&request.who, move |cx, server| versions(cx, server, &location, &path));
+        let read = self.read_as(&request.who, move |cx, server| {
+            filter(cx, server, find(cx, server, &location, &path)?).map(distinct)
+        });
         match (read.await?, request.location.dir()) {
             (found, _) if !found.is_empty() => Ok(found),
             (_, Some(_)) => fail!(IsDirectory, "this applies to one file at a time"),

@@ -193,6 +193,9 @@ pub struct Removal {
     /// Its directory and the ancestors of that, at the time.
     #[prost(uint64, repeated, tag = "9")]
     pub lineage: Vec<u64>,
+    /// The inode of the same kind that has replaced it under this name, as by a rename; 0 if none.
+    #[prost(uint64, tag = "10")]
+    pub successor: u64,
 }
 
 /// See [`dfs_core::quota::Usage`].

@@ -1,7 +1,7 @@
 //! Plans the changes of inodes other than directories.
 
 use super::Step;
-use crate::nameserver::op::{Change, Content};
+use crate::nameserver::op::{Change, Content, may_link};
 use crate::nameserver::resolve::{self, Place};
 use crate::paths::history::attributes::Attributes;
 use crate::paths::history::compare::{Trees, extents_of};
@@ -86,7 +86,8 @@ impl Step<'_> {
         self.plan.counts.restored += 1;
         let is_live = match self.plan.top {
             Some(top) => self.trees.is_shared_outside(old, top)?,
-            None => self.plan.point == FINAL && old.nlink > 0 && self.trees.cx.who.owns(old),
+            None if self.plan.point != FINAL || old.nlink == 0 => false,
+            None => may_link(self.trees.cx, self.trees.live, old)?,
         };
         let first = self.plan.links.get(&old.ino).cloned().map(Place::Path);
         if let Some(file) = first.or(is_live.then_some(Place::File(old.ino))) {
@@ -102,8 +103,8 @@ impl Step<'_> {
         if kind == Kind::File {
             self.store(&place, old)?;
         }
-        // In the trash, a file has lost all its names.
-        if old.nlink != 1 {
+        // In the trash, the count lacks the removed names.
+        if old.nlink != 1 || self.plan.point == FINAL {
             self.plan.links.insert(old.ino, path.to_vec());
         }
         let attributes = Attributes::of(self.trees, old, None)?;

@@ -59,6 +59,8 @@ pub(super) struct Counts {
 pub(super) struct Plan {
     /// The point that is restored.
     pub point: u64,
+    /// Its record; `None` for the trash.
+    pub record: Option<records::Point>,
     /// The last one is next.
     pub tasks: Vec<(Vec<Name>, Task)>,
     pub counts: Counts,
@@ -122,7 +124,8 @@ impl Plan {
         count: usize,
     ) -> Result<Vec<Change>> {
         let changes = self.open.iter().filter_map(OpenDir::opening).collect();
-        let trees = Trees::new(cx, store, self.point);
+        let record = self.record.clone();
+        let trees = Trees { point: record.as_ref(), ..Trees::new(cx, store, self.point) };
         let mut step = Step { trees, plan: self, changes, bytes: 0 };
         let limit = step.changes.len() + count;
         while step.changes.len() < limit
@@ -215,6 +218,11 @@ impl Step<'_> {
         self.run(path, Task::Mirror { old: then, live: None })
     }
 
+    /// See [`Trees::may_copy`]. The first name of a file decides for all.
+    fn may_copy(&self, old: &Attr) -> Result<bool> {
+        Ok(self.plan.links.contains_key(&old.ino) || self.trees.may_copy(old)?)
+    }
+
     /// See [`Trees::may_change_name`].
     fn may_change_name(&self, path: &[Name], live: Option<&Attr>) -> Result<bool> {
         let dir = path.split_last().and_then(|(_, dir)| self.plan.foreign.get(dir));
@@ -238,7 +246,7 @@ impl Step<'_> {
         }
         // A directory that was moved is where its users want it.
         let is_same_dir = is_dir(&old) && live.as_ref().is_some_and(|live| live.ino == old.ino);
-        if !self.trees.may_copy(&old)? || !is_same_dir && !self.stays_hidden(old.parent, &path)? {
+        if !self.may_copy(&old)? || !is_same_dir && !self.stays_hidden(old.parent, &path)? {
             return self.skip(path);
         }
         let Some(live) = live.clone().filter(|live| is_dir(&old) && is_dir(live)) else {
@@ -279,7 +287,7 @@ impl Step<'_> {
             }
             None if !self.stays_hidden(dir, &path)? => self.skip(path),
             None if is_dir(&old) => self.open(&path, &old, None),
-            None if self.trees.may_copy(&old)? => self.create(&path, &old),
+            None if self.may_copy(&old)? => self.create(&path, &old),
             None => self.skip(path),
         }
     }
@@ -288,7 +296,7 @@ impl Step<'_> {
         let Some(old) = old else {
             return live.map_or(Ok(()), |live| self.clear(path, &live, None));
         };
-        if !self.trees.may_copy(&old)? {
+        if !self.may_copy(&old)? {
             return self.skip(path);
         }
         let is_held = self.plan.held.contains(&old.ino);
