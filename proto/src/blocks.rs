@@ -8,6 +8,9 @@ use dfs_core::{Code, FsError, Result};
 /// The SHA-256 of a block.
 pub type Digest = [u8; 32];
 
+/// The digest of data that cannot be read. No data has it.
+pub const UNREADABLE: Digest = [0; 32];
+
 /// The shortest block in bytes. The longest is a stripe.
 const BLOCK_MIN: u64 = 64 << 10;
 /// Blocks grow so that a file has at most this many, which take 256 KiB of digests.

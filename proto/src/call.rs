@@ -236,6 +236,7 @@ replies!(
     UploadRep,
     DownloadRep,
     DigestsRep,
+    FileDigestsRep,
     FilesRep,
     SendPartRep,
     FileResult,

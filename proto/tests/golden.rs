@@ -55,7 +55,7 @@ fn reencode(name: &str, bytes: &[u8]) -> Vec<u8> {
         Cursor HistoryRep HistoryReq
         MaintenanceWindow RebalanceProgress SetMaintenanceRep SetMaintenanceReq
         DownloadRep DownloadReq FilePart UploadRep UploadReq
-        DigestsRep DigestsReq FetchFilesReq FileResult FilesRep SmallFile StoreFilesReq
+        DigestsRep DigestsReq FileDigestsRep FileDigestsReq FetchFilesReq FileResult FilesRep SmallFile StoreFilesReq
         Watermark MergeRecordsReq SendPartRep SendPartReq
         DelegateRep DelegateReq ReleasedLease FileEvent GetEventsRep GetEventsReq Takeover
         ClosedFile WriterMark WriterReport

@@ -41,7 +41,9 @@ fn regression_copies_of_directories_keep_the_sticky_and_set_group_id_bits() {
         r#"
         mkdir tree; mkdir -m 1777 tree/public; mkdir -m 3770 tree/team; chgrp 1001 tree/team
         dfs put tree /tree; dfs get /tree back; dfs cp -r /tree /copy
-        for top in b/tree back b/copy; do test "$(stat -c %a $top/* | xargs)" = '1777 3770'; done"#,
+        for top in b/tree back; do test "$(stat -c %a $top/* | xargs)" = '1777 3770'; done
+        # That copy has another group.
+        test "$(stat -c %a b/copy/* | xargs)" = '1777 3700'"#,
     );
 }
 
@@ -54,7 +56,7 @@ fn regression_download_keeps_the_acl_of_the_local_file_that_it_replaces() {
         acl=0x0200000001000600ffffffff02000000e803000004000400ffffffff10000400ffffffff20000400ffffffff
         setfattr -n system.posix_acl_access -v $acl local/synced got
         dfs sync local --remote /local --once
-        echo two >> a/local/synced
+        echo two >> a/local/synced; chmod 644 a/local/synced
         dfs sync local --once; dfs get /local/synced got
         for file in local/synced got; do
             as 1001 grep two $file; refused 'Permission denied' as 1000 cat $file
@@ -79,7 +81,7 @@ fn regression_copied_mode_enables_no_acl_entry_that_the_mask_has_disabled() {
                 refused 'Permission denied' as 1000 cat $file
             done
         }
-        copy; chgrp 1001 a/copied a/local/up
+        copy; chgrp 1001 a/copied a/local/up a/local/down
         close a/put got a/copied; copy; check b/put got b/copied
         echo two | tee -a f a/original
         close a/put got a/copied; copy; check b/put got b/copied
@@ -135,7 +137,8 @@ fn regression_download_has_the_group_and_the_acl_of_its_own_place() {
         test "$(cat shared/f) $(stat -c %g shared/f)" = 'new 1002'
         chgrp 1003 shared/f; as 1002 sh -c 'echo newer > a/own/f; sync a/own/f'
         as 1002 dfs get /own/f shared/f 2> warning
-        grep 'cannot keep group 1003, so its mode now applies to group 1001' warning"#,
+        grep 'cannot keep group 1003, so it now has group 1001' warning
+        test "$(stat -c %a shared/f)" = 600"#,
     );
 }
 

@@ -2,6 +2,7 @@
 
 mod calls;
 mod colleagues;
+mod copy_rule;
 mod early;
 mod interfaces;
 mod new_files;

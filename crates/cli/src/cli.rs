@@ -41,13 +41,13 @@ the current directory.
 `dfs SOURCE DIR -o OPTIONS` mounts the file system, as called by mount(8): see dfs-fuse --help.";
 
 const AGAIN: &str = "\
-Files with the same size and modification time are skipped, so repeating an interrupted copy
+Files with the same contents and modification time are skipped, so repeating an interrupted copy
 resumes it. Use DIR/. to copy the contents of DIR into an existing directory.";
 
 const BLOCKS: &str = "\
-Files with the same size and modification time are skipped, and of a large file only the changed
-blocks are sent. A copy continues after a lost connection, and repeating an interrupted one resumes
-it. Use DIR/. to copy the contents of DIR into an existing directory.";
+Files with the same contents and modification time are skipped, and of a large file only the
+changed blocks are sent. A copy continues after a lost connection, and repeating an interrupted one
+resumes it. Use DIR/. to copy the contents of DIR into an existing directory.";
 
 const STEP: &str = "\
 Sync runs until it is stopped. If a file changed on both sides, both versions are kept: the server's

@@ -54,6 +54,17 @@ pub struct Original {
 }
 
 impl Original {
+    /// The permissions of an inode, without its ACLs.
+    pub fn of(attr: &Attr) -> Original {
+        let (&Attr { uid, gid, mode, .. }, is_directory) = (attr, attr.kind == Kind::Directory);
+        Original { uid, gid, mode, is_directory, acl: None, default_acl: None }
+    }
+
+    /// Whether all users but its owner have the same permissions.
+    pub fn treats_all_alike(&self) -> bool {
+        self.acl.is_none() && (self.mode >> 3 ^ self.mode) & 0o7 == 0
+    }
+
     /// Whether every user may read it, and neither its group nor an ACL grants anything else.
     pub fn is_public(&self) -> bool {
         let (group, other) = (self.mode >> 3 & 0o7, self.mode & 0o7);
@@ -63,14 +74,17 @@ impl Original {
     /// Whether it may exclude a user that a new entry of `dir` with the usual mode would admit, for
     /// a reason other than the mode of a file.
     pub fn is_restricted_within(&self, dir: &Original) -> bool {
+        self.is_directory && dir.mode & !self.mode & 0o011 != 0 || self.has_own_readers(dir)
+    }
+
+    /// Whether its group or its ACL selects other readers than those of a new entry of `dir`.
+    pub fn has_own_readers(&self, dir: &Original) -> bool {
         let entries = |acl: &Option<Acl>| {
             let all = acl.iter().filter(|acl| !acl.is_mode()).flat_map(Acl::entries);
             Vec::from_iter(all.filter(|it| (Tag::User(0)..Tag::Mask).contains(&it.tag)).copied())
         };
         let group_matters = (self.mode >> 3 ^ self.mode) & 0o5 != 0;
-        self.is_directory && dir.mode & !self.mode & 0o011 != 0
-            || group_matters && self.gid != dir.gid
-            || entries(&self.acl) != entries(&dir.default_acl)
+        group_matters && self.gid != dir.gid || entries(&self.acl) != entries(&dir.default_acl)
     }
 
     /// The mode that the default ACL of this directory gives to a new entry, if it has one.

@@ -1,8 +1,9 @@
 //! The mode, group and ACL of a local copy.
 //!
-//! A copy is written under a temporary name, perhaps in another directory. It must admit the same
-//! users as a file that was written in place.
+//! A copy is written under a temporary name, perhaps in another directory. It must get the same
+//! group and ACL as a file that was written in place.
 
+use crate::copy_source::CopySource;
 use crate::{local, text};
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{S_ISGID, S_ISVTX};
@@ -51,14 +52,24 @@ pub fn set_copied_mode(copy: &Path, mode: u32) -> io::Result<()> {
     std::fs::set_permissions(copy, Permissions::from_mode(mode))
 }
 
-/// Gives a new copy the mode of its source, and the ACL of the regular file `target` that it is
-/// about to replace. Without such a file, it gets the default ACL of the directory of `target`.
-pub(crate) fn set_first_mode(copy: &Path, mode: u32, target: &Path) -> io::Result<()> {
-    let acl = match regular_file(target) {
-        Some(_) => read_acl(target, ACL_ACCESS)?.map(|it| acl_with_mode(&it, mode, shown(target))),
-        None => read_acl(&target.with_file_name("."), ACL_DEFAULT)?
-            .map(|default| default.with_copied_mode(mode).encode()),
+/// Gives a new copy the ACL of the regular file `target` that it is about to replace, and as much
+/// of `mode` as its source permits. Without such a file, it gets the default ACL of the directory
+/// of `target`.
+pub(crate) fn set_first_mode(
+    copy: &Path,
+    (source, mode): (&CopySource, u32),
+    target: &Path,
+) -> io::Result<()> {
+    let (replaces, meta) = (regular_file(target).is_some(), copy.metadata()?);
+    let acl = match replaces {
+        true => read_acl(target, ACL_ACCESS)?,
+        false => read_acl(&target.with_file_name("."), ACL_DEFAULT)?,
     };
+    let mode = mode & source.permitted_for((meta.uid(), meta.gid()), acl.as_ref());
+    let acl = acl.map(|acl| match replaces {
+        true => acl_with_mode(&acl, mode, shown(target)),
+        false => acl.with_copied_mode(mode).encode(),
+    });
     match acl {
         Some(acl) => write_acl(copy, &acl)?,
         None if read_acl(copy, ACL_ACCESS)?.is_some() => removexattr(copy, ACL_ACCESS)?,
@@ -94,9 +105,7 @@ pub(crate) fn set_first_group(copy: &Path, target: &Path) -> io::Result<()> {
     }
     if regular_file(target).is_some() {
         let (target, new) = (shown(target), copy.metadata()?.gid());
-        eprintln!(
-            "dfs: {target}: cannot keep group {group}, so its mode now applies to group {new}"
-        );
+        eprintln!("dfs: {target}: cannot keep group {group}, so it now has group {new}");
     }
     Ok(())
 }
@@ -111,10 +120,10 @@ fn try_set_group(file: &Path, group: u32) -> io::Result<bool> {
 }
 
 /// Both of the above, for a regular file that already has its mode.
-pub fn prepare_for(copy: &Path, target: &Path) -> io::Result<()> {
+pub fn prepare_for(copy: &Path, source: &CopySource, target: &Path) -> io::Result<()> {
     let Some(file) = regular_file(copy) else { return Ok(()) };
     set_first_group(copy, target)?;
-    set_first_mode(copy, file.mode() & 0o7777, target)
+    set_first_mode(copy, (source, file.mode() & 0o7777), target)
 }
 
 fn regular_file(path: &Path) -> Option<Metadata> {
@@ -127,7 +136,7 @@ fn shown(path: &Path) -> String {
 }
 
 /// `None` if the file has no such ACL. Follows links.
-fn read_acl(file: &Path, name: &[u8]) -> io::Result<Option<Acl>> {
+pub(crate) fn read_acl(file: &Path, name: &[u8]) -> io::Result<Option<Acl>> {
     let mut value = vec![0; ACL_MAX];
     match getxattr(file, name, &mut value[..]) {
         Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),

@@ -6,6 +6,7 @@
 pub mod address;
 pub mod client;
 pub mod copy_access;
+pub mod copy_source;
 pub mod failure;
 pub mod local;
 pub mod mounts;

@@ -48,6 +48,21 @@ pub fn group() -> u32 {
     nix::unistd::getegid().as_raw()
 }
 
+/// Whether this user is the only member of the effective group. Such a group has the name of the
+/// user or, if it has none, the same number.
+pub(crate) fn has_private_group() -> bool {
+    static IS_PRIVATE: LazyLock<bool> = LazyLock::new(|| {
+        let name = User::from_uid(Uid::from_raw(user())).ok().flatten().map(|user| user.name);
+        let is_own = |other: &String| Some(other) == name.as_ref();
+        match Group::from_gid(Gid::from_raw(group())) {
+            Ok(Some(group)) => is_own(&group.name) && group.mem.iter().all(is_own),
+            Ok(None) => user() == group(),
+            Err(_) => false,
+        }
+    });
+    *IS_PRIVATE
+}
+
 /// Whether this process is in a group.
 pub(crate) fn is_member(gid: u32) -> bool {
     gid == group() || nix::unistd::getgroups().is_ok_and(|all| all.contains(&Gid::from_raw(gid)))

@@ -1,5 +1,8 @@
 //! User extended attributes (`user.*`) of local files.
 
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
+use dfs_core::attr::Attr;
+use dfs_core::new_inode::Original;
 use rustix::fs::{XattrFlags, lgetxattr, listxattr, llistxattr, removexattr, setxattr};
 use rustix::io::Errno;
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -88,6 +91,14 @@ pub(crate) fn set(file: &Path, wanted: &Xattrs) -> io::Result<()> {
     };
     // Try all of them, even after an error.
     wanted.iter().map(set).fold(Ok(()), io::Result::and)
+}
+
+/// The permissions of an inode on the server that has these attributes.
+pub fn permissions(attr: &Attr, all: &Xattrs) -> dfs_core::Result<Original> {
+    let acl = |wanted: &[u8]| {
+        all.iter().find(|(name, _)| name == wanted).map(|(_, acl)| Acl::decode(acl)).transpose()
+    };
+    Ok(Original { acl: acl(ACL_ACCESS)?, default_acl: acl(ACL_DEFAULT)?, ..Original::of(attr) })
 }
 
 /// A checksum of a set of attributes; 0 for the empty set.

@@ -6,6 +6,7 @@ use crate::local::workdir::{self, TEMPORARY};
 use crate::sides::access::OWNER_WRITE;
 use dfs_core::sync::{above, is_below};
 use dfs_core::time::Timestamp;
+use dfs_paths::copy_source::CopySource;
 use dfs_paths::failure::{Context, ErrorReporter, Failure, Result};
 use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
@@ -125,7 +126,7 @@ fn copy_back(root: &Root, kept: &Path, path: &[u8], id: u64) -> io::Result<Vec<u
     io::copy(&mut File::open(kept)?, copy.as_file_mut())?;
     dfs_paths::xattrs::add(copy.path(), &dfs_paths::xattrs::read(kept)?)?;
     copy.as_file().set_permissions(meta.permissions())?;
-    dfs_paths::copy_access::prepare_for(copy.path(), kept)?;
+    dfs_paths::copy_access::prepare_for(copy.path(), &CopySource::default(), kept)?;
     copy.as_file().set_modified(meta.modified()?)?;
     copy.as_file().sync_all()?;
     create_at(&location, |at| rename_new(copy.path(), at))?;

@@ -200,6 +200,28 @@ fn killed_import_resumes_and_runs_only_once() {
 }
 
 #[test]
+fn regression_resumed_import_replaces_what_has_changed_with_the_same_size_and_time() {
+    run(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, source) = (dir.path().join("data"), dir.path().join("source"));
+        fs::create_dir(&source).unwrap();
+        for version in ["1.0.1", "1.0.2"] {
+            fs::write(source.join("f"), version).unwrap();
+            File::open(source.join("f")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            symlink(version, source.join("link")).unwrap();
+            let (process, running) = import(&data, &source).await;
+            let mut a = Program::new(&running).await;
+            assert_eq!(a.get("f", None).await.unwrap(), version.as_bytes());
+            assert_eq!(tree(&mut a).await["link"].link_target[..], *version.as_bytes());
+            drop(process);
+            fs::remove_file(source.join("link")).unwrap();
+            let noted = fs::read_to_string(data.join("import")).unwrap();
+            fs::write(data.join("import"), noted.replacen("done", "unfinished", 1)).unwrap();
+        }
+    });
+}
+
+#[test]
 fn directory_that_cannot_be_imported_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let (data, none) = (dir.path().join("data"), dir.path().join("none"));

@@ -104,6 +104,19 @@ fn each_file_of_a_batch_has_its_own_permissions_and_result() {
             [Some(Code::AccessDenied), None, Some(Code::NotFound), Some(Code::FileTooBig)];
         assert_eq!(codes(transfers.fetch_files(fetch).await.unwrap()), expected);
 
+        let mut file_ids = vec![u64::MAX >> 8];
+        for path in ["private", "public"] {
+            file_ids.push(a.stat(path).await.unwrap().ino);
+        }
+        for of_layout in [false, true] {
+            let request =
+                FileDigestsReq { user: stranger(), file_ids: file_ids.clone(), of_layout };
+            let mut replies = transfers.file_digests(request).await.unwrap().into_inner();
+            let digests = replies.message().await.unwrap().unwrap().digests;
+            let is_unreadable = digests.chunks(32).map(|digest| digest == [0; 32]);
+            assert_eq!(Vec::from_iter(is_unreadable), [true, true, false]);
+        }
+
         let file = |path, crc| {
             let data = b"new".to_vec().into();
             SmallFile { place: at(path), mode: 0o644, mtime: None, data, crc }

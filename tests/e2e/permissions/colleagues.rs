@@ -120,26 +120,6 @@ fn regression_local_change_stays_restricted_before_its_replaced_directory_is_lis
 }
 
 #[test]
-fn only_a_file_that_may_be_a_vanished_restricted_one_becomes_private() {
-    world::run(LIMIT, |w| {
-        let files = "umask 007; seq 100 | tee gone moved edited >/dev/null; echo 1 >saved";
-        let seed = format!("{PROJECT}; {files}; chown alice *; chgrp grants gone moved edited");
-        let team = Team::new(w, &seed);
-        let script = "mkdir p; cd p; dfs sync . --remote /p --once >/dev/null
-            run() { dfs sync . --once 2>&1 | grep -c 'uploaded as private' || :; }
-            rm gone; echo 1 >usual; sed -i s/1/22/ saved; run
-            mv moved renamed; (umask 007; echo 1 >same-mode); run
-            mv edited new; sed -i s/1/2/ new; run; stat -c %a new; chmod 660 new; run";
-        assert_eq!(team.on_laptop("alice", script), "0\n0\n1\n600\n0\n");
-        let files = ["usual", "saved", "same-mode", "renamed", "new"];
-        assert_eq!(
-            files.map(|file| team.permissions(&format!("p/{file}"))),
-            ["2001:3000 644", "2001:3000 660", "2001:3000 660", "2001:3001 660", "2001:3001 660"]
-        );
-    });
-}
-
-#[test]
 fn regression_replacement_of_a_synced_entry_follows_the_default_acl() {
     world::run(LIMIT, |w| {
         let team = Team::new(w, &format!("{PROJECT}; setfacl -m d:g::rwx,d:o::- ."));

@@ -197,7 +197,7 @@ impl Interface {
 
     /// A script that runs the rows through the interface `how`, and prints their outcomes.
     fn script(self, how: Interface, user: &str, inputs: &Path) -> String {
-        let mut script = format!("in={inputs:?}\n");
+        let mut script = format!("in={inputs:?}; test $(id -u) != 1000 || in=$in/laptop\n");
         for (cell, _, operation) in self.cells() {
             let command = how.command(operation).expect("it has this row");
             script += &format!(
@@ -245,10 +245,11 @@ fn compare_with_the_local_disk(interface: Interface) {
         let (team, inputs) = (Team::new(w, &interface.seed()), w.subdirectory("inputs"));
         let disk = w.dir().join("seed");
         let (mut expected, mut found) = (BTreeSet::new(), BTreeSet::new());
-        // Each user must be able to read a file of mode 640.
+        // Each user must be able to read a file of mode 640. Those of the laptops are plain.
         let create =
             "chmod 755 .; for mode in 640 644 664; do echo new >$mode; chmod $mode $mode; done
-                      setfacl -m u:laptop:r,u:alice:r,u:bob:r,u:carol:r 640";
+                      mkdir -m 755 laptop; cp -p 6* laptop; chown 1000:1000 laptop/*
+                      setfacl -m u:alice:r,u:bob:r,u:carol:r 640";
         shell::script(LIMIT, &inputs, create);
         std::thread::scope(|scope| {
             let (team, inputs) = (&team, &inputs);

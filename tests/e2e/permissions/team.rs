@@ -60,13 +60,16 @@ impl<'w> Team<'w> {
         self.world.dir().join(user)
     }
 
+    /// The variables with which a shell finds the programs and the server.
+    pub fn environment(&self) -> String {
+        let bin = self.world.dir().join("bin");
+        format!("PATH={bin:?}:\"$PATH\" DFS_SERVER={}", self.server.source())
+    }
+
     /// Runs a script in the home directory of a user's own machine.
     pub fn on_laptop(&self, user: &str, script: &str) -> String {
-        let (home, bin) = (self.home(user), self.world.dir().join("bin"));
-        let environment = format!(
-            "env -i HOME={home:?} PATH={bin:?}:\"$PATH\" DFS_SERVER={}",
-            self.server.source()
-        );
+        let home = self.home(user);
+        let environment = format!("env -i HOME={home:?} {}", self.environment());
         let prefix = format!("{environment} setpriv --reuid 1000 --regid 1000 --clear-groups");
         run(&prefix, home, script)
     }

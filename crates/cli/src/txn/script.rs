@@ -3,9 +3,11 @@
 use super::plan::Plan;
 use dfs_client::rpc::transaction::Content;
 use dfs_core::Code;
+use dfs_core::access::CopyGroup;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr, SetTime};
 use dfs_core::name::Name;
 use dfs_paths::client::Client;
+use dfs_paths::copy_source::CopySource;
 use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::{self, TreePath};
 use dfs_paths::transfer::mtime;
@@ -173,8 +175,15 @@ impl Line {
                     return Err(failure.hint("`mkdir` creates directories"));
                 }
                 std::fs::File::open(&local).about(&label)?;
-                let mode = meta.permissions().mode() & MODE_MASK;
-                let differs = current().await.is_some_and(|old| modes.must_set(&label, &old, mode));
+                let (source, old) =
+                    (CopySource::local(&local, &meta).about(&label)?, current().await);
+                let permitted = match old.as_ref().is_some_and(|old| old.has_xattrs) {
+                    // The transaction leaves its ACL as it is, so the mode may enable entries.
+                    true => Ok(source.permitted(CopyGroup::Unknown, None)),
+                    false => source.permitted_remotely(client, &path, old.as_ref()).await,
+                };
+                let mode = meta.permissions().mode() & MODE_MASK & permitted.about(&label)?;
+                let differs = old.is_some_and(|old| modes.must_set(&label, &old, mode));
                 let set = SetAttr {
                     mtime: Some(SetTime::To(mtime(&meta))),
                     mode: differs.then_some(mode),

@@ -1,10 +1,12 @@
 //! `dfs put` and `dfs get` on a poor link: changed blocks, resumption and `--bwlimit`.
 
 use crate::backup_safety::flip_bit;
-use crate::link::{Link, MB, random};
+use crate::link::{Link, MB, before_each_request, random};
 use crate::world::{World, run, until};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 /// Copies `a` to the server and from there to `b`, and checks the result.
@@ -45,6 +47,63 @@ fn put_and_get_transfer_only_changed_blocks() {
     assert!(fs::metadata(world.base_dir.join("b")).unwrap().blocks() * 512 < 15 * MB, "holes stay");
     world.ok("gc");
     world.ok("scrub");
+}
+
+/// Writes a file with the time that npm gives to all files.
+fn write_dated(world: &World, path: &str, data: &[u8]) {
+    let file = File::create(world.base_dir.join(path)).unwrap();
+    file.write_all_at(data, 0).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(499_162_500)).unwrap();
+}
+
+const COPIES: [&str; 3] = ["put tree/. /put", "cp -r /put/. /cp", "get /cp/. got"];
+
+#[test]
+fn regression_copies_replace_a_file_with_the_same_size_and_time() {
+    let world = World::new();
+    fs::create_dir(world.base_dir.join("tree")).unwrap();
+    let mut large = random(5 * MB, 1);
+    for version in [b"1.0.1", b"1.0.2"] {
+        large[4_500_000] ^= 1;
+        let files: [(&str, &[u8]); 4] = [
+            ("small", &version[..]),
+            ("large", &large[..]),
+            ("same", &b"same"[..]),
+            ("empty", &[][..]),
+        ];
+        files.iter().for_each(|(name, data)| write_dated(&world, &format!("tree/{name}"), data));
+        COPIES.iter().for_each(|copy| drop(world.ok(copy)));
+        for (name, data) in files {
+            assert!(fs::read(world.base_dir.join("got").join(name)).unwrap() == data, "{name}");
+        }
+    }
+}
+
+#[test]
+fn repeated_copy_of_an_unchanged_tree_takes_few_bytes_and_requests() {
+    const FILES: u64 = 600;
+    let world = World::new();
+    fs::create_dir(world.base_dir.join("tree")).unwrap();
+    (0..FILES).for_each(|n| write_dated(&world, &format!("tree/{n}"), &random(2000, n)));
+    write_dated(&world, "tree/large", &random(10 * MB, 0));
+    COPIES.iter().for_each(|copy| drop(world.ok(copy)));
+    // Equal data in other objects.
+    world.ok("rm /cp/large");
+    world.ok("put tree/large /cp");
+    world.ok("snapshot create /cp s");
+    let before = world.ok("stat --json /cp/large");
+    let link = Link::to(&world);
+    for copy in COPIES.into_iter().chain(["get /cp/.snapshots/s/. got"]) {
+        world.ok(&format!("{copy} {}", link.option));
+        link.assert_below(FILES * 500);
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counted = requests.clone();
+        let option = before_each_request(&world, move || _ = counted.fetch_add(1, SeqCst));
+        world.ok(&format!("{copy} {option}"));
+        fs::remove_file(world.base_dir.join("hooked")).unwrap();
+        assert!(requests.load(SeqCst) < 25, "{copy}: {requests:?} requests");
+    }
+    assert_eq!(world.ok("stat --json /cp/large"), before);
 }
 
 #[test]

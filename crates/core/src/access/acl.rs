@@ -151,19 +151,6 @@ impl Acl {
         self.0.iter().filter_map(part).sum()
     }
 
-    /// The widest mode that, without this ACL, permits nobody more than the ACL does.
-    pub fn mode_without(&self) -> u32 {
-        let mask = self.mask().unwrap_or(0o7);
-        let limit = |entry: &Entry| match (entry.tag, entry.perm & mask) {
-            // A named user may or may not be in the owning group.
-            (Tag::User(_), perm) => 0o700 | perm << 3 | perm,
-            (Tag::GroupObj, perm) => 0o707 | perm << 3,
-            (Tag::Group(_), perm) => 0o770 | perm,
-            (Tag::UserObj | Tag::Mask | Tag::Other, _) => 0o777,
-        };
-        self.0.iter().map(limit).fold(self.mode(), |mode, limit| mode & limit)
-    }
-
     /// Sets the owner, group class and other permissions from `mode` (chmod(2)).
     pub fn set_mode(&mut self, mode: u32) {
         for at in 0..self.0.len() {

@@ -5,7 +5,7 @@ use dfs_core::Result;
 use dfs_core::extent::{Extent, ObjectName, Source, plan};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
-use dfs_proto::blocks::Digest;
+use dfs_proto::blocks::{Digest, Hasher, UNREADABLE, file_digest};
 use futures_util::{StreamExt, stream};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -16,8 +16,6 @@ use std::sync::Arc;
 const CACHED_STRIPES: NonZeroUsize = NonZeroUsize::new(8192).expect("not 0");
 /// A page has the digests of this many stripes.
 const PAGE_STRIPES: usize = 16;
-/// The digest of a block that cannot be read. No data has it.
-const UNREADABLE: Digest = [0; 32];
 
 /// The block size, and the length and object of each part of a stripe. Objects are immutable, so
 /// this determines the digests.
@@ -45,6 +43,27 @@ impl Paths {
     /// The digests of a held version.
     pub fn digests(&self, held: &HeldVersion, block: u64) -> Digests {
         Digests::new(self, held.version.extents[..].into(), held.attr().size, block)
+    }
+}
+
+impl HeldVersion {
+    /// A digest of where the data is stored. Objects are immutable, so versions with equal digests
+    /// have equal data.
+    pub fn layout_digest(&self) -> Digest {
+        let mut hasher = Hasher::new(STRIPE_UNIT);
+        for part in plan(&self.version.extents, Range::new(0, self.attr().size)) {
+            let (source, data) = match &part.source {
+                Source::Hole => ([0; 5], &[][..]),
+                Source::Inline(data) => ([1, 0, 0, 0, 0], &data[..]),
+                Source::Object(name, off) => {
+                    ([2, name.ino.0, name.born, name.n.into(), *off], &[][..])
+                }
+            };
+            hasher.add(&part.range.len().to_le_bytes());
+            hasher.add(source.map(u64::to_le_bytes).as_flattened());
+            hasher.add(data);
+        }
+        file_digest(&hasher.finish())
     }
 }
 

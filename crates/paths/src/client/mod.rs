@@ -19,6 +19,7 @@ mod waiting;
 pub use accounts::AccountNames;
 pub use admin::Admin;
 pub use bandwidth::Bandwidth;
+pub(crate) use data::Task;
 pub use data::{
     Announcement, Content, DELTA_MIN, Header, NewFile, Piece, Pieces, Transfers, local_digests,
 };

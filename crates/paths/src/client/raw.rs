@@ -3,8 +3,8 @@
 use super::connection::{body, next_reply};
 use super::{Client, Entry, entry_of, path_of};
 use crate::copy_access::warn_of_removed_permissions;
-use crate::path::TreePath;
-use crate::xattrs::Xattrs;
+use crate::path::{TreePath, split};
+use crate::xattrs::{self, Xattrs};
 use dfs_client::rpc::transaction::Transaction;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, SetAttr, SetTime};
@@ -123,6 +123,19 @@ impl Client {
         match attr.has_xattrs {
             true => self.xattrs_and_acls_at(place_of(attr)).await,
             false => Ok(Xattrs::new()),
+        }
+    }
+
+    /// The permissions of an inode, with its ACLs.
+    pub async fn permissions_of(&self, attr: &Attr) -> Result<Original> {
+        xattrs::permissions(attr, &self.xattrs_and_acls_of(attr).await?)
+    }
+
+    /// The same for the directory of `path`, if that exists.
+    pub(crate) async fn permissions_of_parent(&self, path: &TreePath) -> Result<Option<Original>> {
+        match self.lookup(&TreePath::new(b"", split(&path.absolute()).0)).await? {
+            Some(dir) => self.permissions_of(&dir.attr).await.map(Some),
+            None => Ok(None),
         }
     }
 

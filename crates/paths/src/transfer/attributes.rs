@@ -3,15 +3,17 @@
 //!
 //! ACLs are not copied, because a later copy could not tell them from those of the destination.
 
-use super::exposure::{Owner, SHARED};
+use super::exposure::Owner;
 use super::omission::Omission;
 use crate::client::Client;
+use crate::copy_source::{CopySource, SHARED};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::xattrs::{self, Xattrs};
 use crate::{local, text};
-use dfs_core::access::{ACL_ACCESS, Acl, is_acl};
+use dfs_core::access::is_acl;
 use dfs_core::attr::Attr;
+use dfs_core::new_inode::Original;
 use dfs_core::{Code, FsError, errno};
 use std::fmt::Display;
 use std::fs::{File, Metadata};
@@ -29,7 +31,9 @@ pub struct Attributes {
     /// The original's user extended attributes (`user.*`).
     xattrs: Xattrs,
     owner: Option<Owner>,
-    /// The bits of the original's mode that would admit users who cannot access the original.
+    /// The limits that the original's group and ACL set.
+    pub(super) source: CopySource,
+    /// Further bits of the original's mode that would admit users who cannot access the original.
     withheld: u32,
 }
 
@@ -40,17 +44,12 @@ pub fn owner(uid: u32, gid: u32) -> Option<Owner> {
 }
 
 impl Attributes {
-    fn new(mut xattrs: Xattrs, owner: Option<Owner>) -> Attributes {
-        // The mode of a copy that keeps its creator's group applies to other users anyway.
-        let acl = xattrs.iter().find(|(name, _)| name == ACL_ACCESS && owner.is_some());
-        let withheld = acl.map_or(0, |(_, acl)| {
-            Acl::decode(acl).map_or(SHARED, |acl| SHARED & !acl.mode_without())
-        });
+    fn new(mut xattrs: Xattrs, owner: Option<Owner>, source: CopySource) -> Attributes {
         xattrs.retain(|(name, _)| name.starts_with(xattrs::USER));
-        Attributes { xattrs, owner, withheld }
+        Attributes { xattrs, owner, source, withheld: 0 }
     }
 
-    /// The mode of the copy, given that of the original.
+    /// The widest mode of a copy, given that of the original.
     pub(super) fn mode(&self, original: u32) -> u32 {
         original & !self.withheld
     }
@@ -63,29 +62,33 @@ impl Attributes {
     /// Only these extended attributes, and no owner.
     #[cfg(test)]
     pub(crate) fn of_users(xattrs: Xattrs) -> Attributes {
-        Attributes::new(xattrs, None)
+        Attributes::new(xattrs, None, CopySource::default())
     }
 
     /// Reads the attributes of a local file.
     pub fn read_local(path: &Path, local: &Metadata) -> Result<Attributes> {
         let is_wanted = |name: &[u8]| name.starts_with(xattrs::USER) || is_acl(name);
-        let xattrs = xattrs::read_matching(path, is_wanted)
-            .map_err(|error| Failure::of_local(path, &attribute_error(XATTRS, &error)))?;
+        let failure = |error| Failure::of_local(path, &attribute_error(XATTRS, &error));
+        let xattrs = xattrs::read_matching(path, is_wanted).map_err(failure)?;
         report_acl(&xattrs, text::shown(path));
-        Ok(Attributes::new(xattrs, owner(local.uid(), local.gid())))
+        let source = CopySource::local(path, local).map_err(failure)?;
+        Ok(Attributes::new(xattrs, owner(local.uid(), local.gid()), source))
     }
 
-    /// Reads the attributes of a server file. Returns what could be read, and any error.
+    /// Reads the attributes of a server file in a tree with the directory `top`. Returns what could
+    /// be read, and any error.
     pub(crate) async fn read_remote(
         client: &Client,
         path: &TreePath,
         attr: &Attr,
+        top: Option<&Original>,
     ) -> (Attributes, Result<()>) {
         let owner = owner(attr.uid, attr.gid);
-        match Box::pin(client.xattrs_and_acls_of(attr)).await {
-            Ok(all) => {
+        let all = Box::pin(client.xattrs_and_acls_of(attr)).await;
+        match all.and_then(|all| Ok((xattrs::permissions(attr, &all)?, all))) {
+            Ok((original, all)) => {
                 report_acl(&all, path);
-                (Attributes::new(all, owner), Ok(()))
+                (Attributes::new(all, owner, CopySource::remote(original, top)), Ok(()))
             }
             Err(error) => (Attributes::unknown(owner), Err(refused(path, XATTRS, &error))),
         }
@@ -93,7 +96,7 @@ impl Attributes {
 
     /// For an original whose extended attributes cannot be read. It may have an ACL.
     pub(super) fn unknown(owner: Option<Owner>) -> Attributes {
-        Attributes { xattrs: Xattrs::new(), owner, withheld: owner.map_or(0, |_| SHARED) }
+        Attributes { owner, withheld: SHARED, ..Attributes::default() }
     }
 
     /// Whether the server's file may lack any of these attributes.
@@ -128,19 +131,22 @@ impl Attributes {
         owned.map_err(|error| attribute_error(OWNER, &error))
     }
 
-    /// Applies the attributes to a server file, whose current attributes are `there`.
+    /// Applies the attributes to a server file, and updates its owner in `there`.
     pub(crate) async fn apply_remote(
         &self,
         client: &Client,
         path: &TreePath,
-        there: &Attr,
+        there: &mut Attr,
     ) -> Result<()> {
         let added = match self.xattrs.is_empty() {
             true => Ok(()),
             false => Box::pin(client.add_xattrs(there, &self.xattrs)).await,
         };
         let owned = match self.owner.filter(|owner| *owner != (there.uid, there.gid)) {
-            Some((uid, gid)) => Box::pin(client.change_owner(there, uid, gid)).await,
+            Some((uid, gid)) => {
+                let changed = Box::pin(client.change_owner(there, uid, gid)).await;
+                changed.map(|()| (there.uid, there.gid) = (uid, gid))
+            }
             None => Ok(()),
         };
         added.map_err(|error| refused(path, XATTRS, &error))?;
@@ -156,14 +162,6 @@ impl Attributes {
 fn report_acl(xattrs: &Xattrs, source: impl Display) {
     if xattrs.iter().any(|(name, _)| is_acl(name)) {
         Omission::Acl.report(source);
-    }
-}
-
-/// The same for a source on the server whose attributes the copy does not need.
-pub(super) async fn report_remote_acl(client: &Client, path: &TreePath, source: &Attr) {
-    if source.has_xattrs && !Omission::Acl.is_reported() {
-        // The copy reports a source that cannot be read.
-        report_acl(&Box::pin(client.xattrs_and_acls_of(source)).await.unwrap_or_default(), path);
     }
 }
 

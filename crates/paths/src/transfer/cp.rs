@@ -1,12 +1,13 @@
 //! `dfs cp`: server-side copies. No file data passes through this machine.
 
-use super::attributes::report_remote_acl;
+use super::attributes::Attributes;
 use super::exposure::{Exposure, key};
 use super::omission::{HardLinks, Omission};
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, destination_kind, directory_mode, is_directory, same_file};
+use super::{CopyPool, compare, destination_kind, directory_mode, is_directory, same_file};
 use crate::client::{Client, Entry, Filter};
+use crate::copy_source::CopySource;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
 use dfs_core::attr::{Attr, Kind};
@@ -25,12 +26,14 @@ pub async fn run(
     let there = client.find(&to).await?;
     let (pool, targets) = (CopyPool::new(ErrorReporter::new()), Targets::default());
     let (exposure, hard_links) = Default::default();
-    let mut copying = Copier { client, recursive, pool, targets, exposure, hard_links };
+    let mut copying =
+        Copier { client, recursive, pool, targets, exposure, hard_links, lookalikes: vec![] };
     for written in sources {
         copying.exposure = Exposure::default();
         let copied = copying.add(here, written, &to, there.as_ref(), sources.len()).await;
         copying.pool.errors.take(copied)?;
     }
+    copying.wait().await?;
     copying.pool.end().await?.end()
 }
 
@@ -41,9 +44,35 @@ struct Copier<'c> {
     targets: Targets,
     exposure: Exposure,
     hard_links: HardLinks,
+    /// Files whose targets have their size and time.
+    lookalikes: Vec<(PendingCopy, Attr)>,
+}
+
+/// A file or a symbolic link, and its destination.
+struct PendingCopy {
+    from: TreePath,
+    new: Attr,
+    to: TreePath,
+    /// The widest permissions of the copy.
+    mode: u32,
 }
 
 impl Copier<'_> {
+    /// Completes the copies that were added so far.
+    async fn wait(&mut self) -> Result<()> {
+        let lookalikes = std::mem::take(&mut self.lookalikes);
+        let pairs = lookalikes.iter().map(|(file, old)| [file.new.ino, old.ino]).collect();
+        let equal = Box::pin(compare::remote_pairs(self.client, pairs)).await?;
+        for ((file, old), is_equal) in lookalikes.into_iter().zip(equal) {
+            let client = self.client.clone();
+            match is_equal {
+                true => self.pool.begin(0, Box::pin(complete(client, file, old))).await?,
+                false => self.pool.begin(0, Box::pin(copy(client, file, Some(old)))).await?,
+            }
+        }
+        self.pool.wait().await
+    }
+
     /// Copies one argument: a file or a directory tree.
     async fn add(
         &mut self,
@@ -66,7 +95,7 @@ impl Copier<'_> {
         let file = (!is_dir).then_some((0, source.attr.ino.0));
         match self.targets.check(from, name, file)? {
             Overlap::Duplicate => return Ok(()),
-            Overlap::Merges => self.pool.wait().await?,
+            Overlap::Merges => self.wait().await?,
             Overlap::None => {}
         }
         let (to, found) = match name {
@@ -102,8 +131,7 @@ impl Copier<'_> {
             known.extend(found.into_iter().map(|entry| (entry.path.clone(), entry)));
         }
         if !exists || path::last_name(&from.written).is_some() {
-            report_remote_acl(self.client, from, &source.attr).await;
-            self.dir(to, source, there.as_ref()).await?;
+            self.dir(from, to, source, there.as_ref()).await?;
         }
         // Finish the listing first: it could otherwise include the new copies.
         let mut page = self.client.pages(from, all).remaining().await?;
@@ -120,7 +148,7 @@ impl Copier<'_> {
         let (mut refused, mut level) = (Vec::<TreePath>::new(), 0);
         for entry in &page.entries {
             if overlaps && std::mem::replace(&mut level, depth(entry)) < level {
-                self.pool.wait().await?;
+                self.wait().await?;
             }
             let (from, to) = (from.below(&entry.path), to.below(&entry.path));
             if refused.iter().any(|dir| dir.contains(&to)) {
@@ -128,10 +156,10 @@ impl Copier<'_> {
             }
             let there = known.remove(&entry.path);
             let copied = match entry.attr.kind {
-                Kind::Directory => {
-                    report_remote_acl(self.client, &from, &entry.attr).await;
-                    self.dir(&to, entry, there.as_ref()).await.inspect_err(|_| refused.push(to))
-                }
+                Kind::Directory => self
+                    .dir(&from, &to, entry, there.as_ref())
+                    .await
+                    .inspect_err(|_| refused.push(to)),
                 _ => self.add_entry(&from, entry, to, there).await,
             };
             self.pool.errors.take(copied)?;
@@ -140,12 +168,28 @@ impl Copier<'_> {
     }
 
     /// Creates a directory, unless it exists.
-    async fn dir(&mut self, to: &TreePath, source: &Entry, there: Option<&Entry>) -> Result<()> {
-        let (key, source, copy) = (key(to), source.attr.mode, directory_mode(there));
-        if copy.is_none() {
-            replace::create_dir(self.client, to, source & !self.exposure.withheld(&key)).await?;
+    async fn dir(
+        &mut self,
+        from: &TreePath,
+        to: &TreePath,
+        source: &Entry,
+        there: Option<&Entry>,
+    ) -> Result<()> {
+        let (client, key, copy) = (self.client, key(to), directory_mode(there));
+        let (others, read) = Attributes::read_remote(client, from, &source.attr, None).await;
+        // An ACL that cannot be read counts as closed, and the listing reports such a directory.
+        read.or_else(|failure| if failure.is_fatal() { Err(failure) } else { Ok(()) })?;
+        let (source, mut mode) = (&others.source, others.mode(source.attr.mode));
+        if let Some(there) = there.filter(|_| copy.is_some()) {
+            mode = replace::permitted(client, (source, mode), to, Some(&there.attr)).await?;
+        } else {
+            let mode = (source, mode & !self.exposure.withheld(&key));
+            let mut made = replace::create_dir(client, mode, to).await?;
+            if !source.is_unrestricted() {
+                Box::pin(replace::set_permitted(client, mode, to, &mut made)).await?;
+            }
         }
-        self.exposure.enter(&key, to, source, copy);
+        self.exposure.enter(&key, to, mode, copy);
         Ok(())
     }
 
@@ -164,42 +208,59 @@ impl Copier<'_> {
             same_file::refuse(self.client, from, source, &to, there).await?;
         }
         self.hard_links.add((0, source.attr.ino.0), source.attr.nlink.into(), from);
-        let mode = source.attr.mode & !self.exposure.withheld(&key(&to));
-        let (client, from, new) = (self.client.clone(), from.clone(), source.attr.clone());
-        let copy = copy(client, from, new, to, mode, there.map(|there| there.attr));
-        self.pool.begin(0, Box::pin(copy)).await
+        let mode = source.attr.mode & PERMISSIONS & !self.exposure.withheld(&key(&to));
+        let file = PendingCopy { from: from.clone(), new: source.attr.clone(), to, mode };
+        let stamp = |it: &Attr| (it.kind, it.size, it.mtime);
+        match there.map(|there| there.attr) {
+            Some(old) if old.kind == Kind::Symlink && old.link_target == file.new.link_target => {}
+            Some(old) if old.kind == Kind::File && stamp(&old) == stamp(&file.new) => {
+                self.lookalikes.push((file, old));
+            }
+            old => self.pool.begin(0, Box::pin(copy(self.client.clone(), file, old))).await?,
+        }
+        Ok(())
     }
 }
 
-async fn copy(
-    client: Client,
-    from: TreePath,
-    new: Attr,
-    to: TreePath,
-    mode: u32,
-    mut old: Option<Attr>,
-) -> Result<()> {
-    let (is_link, mode) = (new.kind == Kind::Symlink, mode & PERMISSIONS);
-    let is_same = |old: &mut Attr| {
-        (old.kind, old.size, &old.link_target) == (new.kind, new.size, &new.link_target)
-            && (is_link || old.mtime == new.mtime)
-    };
-    report_remote_acl(&client, &from, &new).await;
-    match old.take_if(is_same) {
-        Some(_) if is_link => Ok(()),
-        Some(mut same) => replace::set_permissions(&client, &to, &mut same, mode).await,
-        None => {
-            let node = if is_link { NewNode::Link } else { NewNode::File(Some(mode)) };
-            let mut target = Replacement::begin(&client, &to, old.as_ref(), node).await?;
-            if !is_link && mode != new.mode & PERMISSIONS {
-                target = target.with_mode(&client, mode).await?;
-            }
-            let copied = client.copy(&from, &target.path).await.map(|entry| entry.attr);
-            let copy = target.end(&client, copied).await?;
-            if !is_link && old.is_some() && copy.mtime != new.mtime {
-                Omission::OwnerOnly.report(&to);
-            }
-            Ok(())
+impl PendingCopy {
+    async fn source(&self, client: &Client) -> Result<CopySource> {
+        let original = Box::pin(client.permissions_of(&self.new)).await;
+        let original = original.map_err(|error| Failure::of_server(&self.from, &error))?;
+        if original.acl.is_some() {
+            Omission::Acl.report(&self.from);
         }
+        Ok(CopySource::remote(original, None))
     }
+}
+
+/// Sets the permissions of a file whose data is up to date.
+async fn complete(client: Client, file: PendingCopy, mut old: Attr) -> Result<()> {
+    let source = file.source(&client).await?;
+    replace::set_permitted(&client, (&source, file.mode), &file.to, &mut old).await
+}
+
+async fn copy(client: Client, file: PendingCopy, old: Option<Attr>) -> Result<()> {
+    let source = file.source(&client).await?;
+    let PendingCopy { from, new, to, mode: widest } = file;
+    let (is_link, is_limited) = (new.kind == Kind::Symlink, widest != new.mode & PERMISSIONS);
+    let is_new = old.as_ref().is_none_or(|old| old.kind != Kind::File);
+    // The server applies the rule for copies to a file that it creates.
+    let mode = match is_new && !is_limited {
+        true => widest,
+        false => replace::permitted(&client, (&source, widest), &to, old.as_ref()).await?,
+    };
+    let node = if is_link { NewNode::Link } else { NewNode::File(Some(mode)) };
+    let mut target = Replacement::begin(&client, &to, old.as_ref(), node).await?;
+    if !is_link && is_limited {
+        target = target.with_mode(&client, mode).await?;
+    }
+    let copied = client.copy(&from, &target.path).await.map(|entry| entry.attr);
+    let mut copy = target.end(&client, copied).await?;
+    if !is_link && old.is_some() && copy.mtime != new.mtime {
+        Omission::OwnerOnly.report(&to);
+    }
+    if is_new && !source.is_unrestricted() {
+        Box::pin(replace::set_permitted(&client, (&source, widest), &to, &mut copy)).await?;
+    }
+    Ok(())
 }

@@ -8,21 +8,44 @@ use crate::path::TreePath;
 use crate::progress::Progress;
 use dfs_core::Code;
 use dfs_core::attr::Attr;
+use dfs_core::new_inode::Original;
 use dfs_core::sync::SyncedAttrs;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Attempts to download a file that is being replaced.
 const ATTEMPTS: usize = 3;
 
+/// The limits that the directories above a download set for its permissions.
+pub struct Limits {
+    /// The permissions that the copy must not have.
+    pub withheld: u32,
+    /// The directory that the user has named, or that of the named file.
+    pub top: Option<Arc<Original>>,
+}
+
+impl Limits {
+    /// See [`Attributes::read_remote`].
+    pub async fn attributes(
+        &self,
+        client: &Client,
+        from: &TreePath,
+        attr: &Attr,
+    ) -> (Attributes, Result<()>) {
+        let (others, read) = Attributes::read_remote(client, from, attr, self.top.as_deref()).await;
+        (others.without_permissions(self.withheld), read)
+    }
+}
+
 /// Replaces `to`. The old file, and the data of an interrupted download, supply the blocks that
-/// they have. The copy does not get the `withheld` permissions.
+/// they have.
 pub async fn file(
     client: Client,
     from: TreePath,
     to: PathBuf,
-    withheld: u32,
+    limits: Limits,
     progress: Progress,
 ) -> Result<()> {
     let (retries, leftover, mut attempts) = (Retries::default(), partial::leftover(&to), 1);
@@ -30,7 +53,7 @@ pub async fn file(
         let bases = [&leftover, &to].into_iter().filter_map(|base| reading::open(base).ok());
         // Without a base, the server holds one version for the whole download.
         let bases = bases.filter(|_| attempts == 1).collect();
-        match Box::pin(attempt(&client, &from, &to, withheld, bases, &progress)).await {
+        match Box::pin(attempt(&client, &from, &to, &limits, bases, &progress)).await {
             Ok(written) => {
                 // There is normally none.
                 let _ = written.is_ok().then(|| std::fs::remove_file(&leftover));
@@ -48,14 +71,13 @@ async fn attempt(
     client: &Client,
     from: &TreePath,
     to: &Path,
-    withheld: u32,
+    limits: &Limits,
     bases: Vec<File>,
     progress: &Progress,
 ) -> dfs_core::Result<Result<()>> {
     let mut content = Box::pin(client.transfers().content_like(from, bases)).await?;
     let kept = attrs_to_copy(&content.entry.attr);
-    let (others, read) = Attributes::read_remote(client, from, &content.entry.attr).await;
-    let others = others.without_permissions(withheld);
+    let (others, read) = limits.attributes(client, from, &content.entry.attr).await;
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.to_owned();
     let write = move || partial::write(&target, kept, &others, || arrived.blocking_recv());

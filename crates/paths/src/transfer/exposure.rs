@@ -3,6 +3,7 @@
 //! That copy may hold the files of others, so it keeps its mode. The files and directories that are
 //! copied into it lose the permissions of others, and if necessary of the group, instead.
 
+use crate::copy_source::SHARED;
 use crate::path::TreePath;
 use dfs_core::access::Credentials;
 use std::collections::HashMap;
@@ -10,9 +11,6 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-
-/// The permissions of the group and of others.
-pub(super) const SHARED: u32 = 0o077;
 
 /// User and group.
 pub(super) type Owner = (u32, u32);

@@ -1,19 +1,20 @@
 //! `dfs get`: from the server to this machine.
 
 use super::attributes::{Attributes, owner};
-use super::download::{self, attrs_to_copy};
+use super::download::{self, Limits, attrs_to_copy};
 use super::exposure::{Exposure, comparable};
 use super::omission::HardLinks;
 use super::partial::{AbandonedFiles, set_mtime};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, mtime, reading, unfinished};
+use super::{CopyPool, compare, mtime, reading, unfinished};
 use crate::client::{Client, DELTA_MIN, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use crate::{copy_access, local, text};
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::new_inode::Original;
 use std::ffi::OsStr;
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
@@ -21,32 +22,34 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The pending copies. Their directories already exist.
 #[derive(Default)]
 struct Plan {
-    files: Vec<Original>,
+    files: Vec<PendingDownload>,
     /// Downloads into an existing device or pipe.
     streams: Vec<(TreePath, PathBuf)>,
     bytes: u64,
-    /// Files whose data is up to date, but whose attributes may not be.
-    up_to_date: Vec<Original>,
-    dirs: Vec<Original>,
-    links: Vec<Original>,
+    /// Files whose targets have their size and time.
+    lookalikes: Vec<PendingDownload>,
+    dirs: Vec<PendingDownload>,
+    links: Vec<PendingDownload>,
     errors: ErrorReporter,
     targets: Targets,
     abandoned: AbandonedFiles,
     exposure: Exposure,
+    /// [`Limits::top`] of the current argument.
+    top: Option<Arc<Original>>,
     hard_links: HardLinks,
 }
 
 /// A server entry and its local destination.
-struct Original {
+struct PendingDownload {
     from: TreePath,
     to: PathBuf,
     attr: Attr,
-    /// The permissions that the copy must not have.
-    withheld: u32,
+    limits: Limits,
 }
 
 /// Copies files and trees, in their state at the time `at` if there is one. Dropping the future
@@ -81,28 +84,57 @@ pub async fn run(
 impl Plan {
     /// Copies the files and links that were added so far.
     async fn execute(&mut self, client: &Client) -> Result<()> {
+        let up_to_date = Box::pin(self.compare(client)).await?;
         let progress = Progress::with_total(std::mem::take(&mut self.bytes));
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
-        for Original { from, to, attr, withheld } in std::mem::take(&mut self.files) {
-            let file = download::file(client.clone(), from, to, withheld, progress.clone());
+        for PendingDownload { from, to, attr, limits } in std::mem::take(&mut self.files) {
+            let file = download::file(client.clone(), from, to, limits, progress.clone());
             pool.begin(attr.size, Box::pin(file)).await?;
         }
         for (from, to) in self.streams.drain(..) {
             pool.begin(0, download::stream(client.clone(), from, to, progress.clone())).await?;
         }
-        for known in self.up_to_date.drain(..) {
-            pool.begin(0, complete(client.clone(), known)).await?;
+        for known in up_to_date {
+            // Only extended attributes need a request.
+            match known.attr.has_xattrs {
+                true => pool.begin(0, complete(client.clone(), known)).await?,
+                false => pool.errors.take(complete(client.clone(), known).await)?,
+            }
         }
         self.errors = pool.end().await?;
         progress.end();
         // Create links last, so that nothing is written through one.
-        for Original { from, to, attr, .. } in self.links.drain(..) {
-            let (others, read) = Attributes::read_remote(client, &from, &attr).await;
+        for PendingDownload { from, to, attr, .. } in self.links.drain(..) {
+            let (others, read) = Attributes::read_remote(client, &from, &attr, None).await;
             let made = link(&to, &attr, &others).map_err(|error| Failure::of_local(&to, &error));
             self.errors.take(made.and(read))?;
         }
         Ok(())
+    }
+
+    /// Adds the lookalikes with other data to the files to copy, and returns the rest.
+    async fn compare(&mut self, client: &Client) -> Result<Vec<PendingDownload>> {
+        let (lookalikes, mut up_to_date) = (std::mem::take(&mut self.lookalikes), Vec::new());
+        let pairs = lookalikes.iter().map(|it| (it.to.as_path(), &it.attr)).collect();
+        let equal = compare::local_with_remote(client, pairs).await?;
+        for (file, is_equal) in lookalikes.into_iter().zip(equal) {
+            if is_equal { up_to_date.push(file) } else { self.download(file) }
+        }
+        Ok(up_to_date)
+    }
+
+    fn download(&mut self, file: PendingDownload) {
+        // A small file is not worth a listing of its directory.
+        if file.attr.size >= DELTA_MIN {
+            self.abandoned.adopt(&file.to);
+        }
+        self.bytes += file.attr.size;
+        self.files.push(file);
+    }
+
+    fn limits(&self, to: &Path) -> Limits {
+        Limits { withheld: self.exposure.withheld(to), top: self.top.clone() }
     }
 
     /// Adds one argument: a file or a directory tree.
@@ -129,6 +161,7 @@ impl Plan {
             Overlap::None => {}
         }
         let to = name.map_or(target.to_owned(), |name| target.join(OsStr::from_bytes(name)));
+        self.top = Box::pin(top_of(client, &from, &entry.attr)).await.map(Arc::new);
         if is_dir {
             // A link to a directory that the user names is followed, those within are not.
             if name.is_some() || !to.is_dir() || unfinished::is_marked(&to) {
@@ -190,7 +223,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Adds a file or a symbolic link, unless the destination is up to date.
+    /// Adds a file or a symbolic link.
     fn file(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
         let attr = &entry.attr;
         if !matches!(attr.kind, Kind::File | Kind::Symlink) {
@@ -206,28 +239,13 @@ impl Plan {
             return Err(Failure::new(text::shown(&to), "is a directory"));
         }
         self.hard_links.add((0, attr.ino.0), attr.nlink.into(), &from);
-        let withheld = self.exposure.withheld(&to);
-        if attr.kind == Kind::Symlink {
-            self.links.push(Original { from, to, attr: attr.clone(), withheld });
-            return Ok(());
-        }
-        let there = there.filter(|there| there.is_file());
-        match there.filter(|there| there.len() == attr.size && mtime(there) == attr.mtime) {
-            None => {
-                // A small file is not worth a listing of its directory.
-                if attr.size >= DELTA_MIN {
-                    self.abandoned.adopt(&to);
-                }
-                self.bytes += attr.size;
-                self.files.push(Original { from, to, attr: attr.clone(), withheld });
-            }
-            Some(there) => {
-                let has_owner = owner(there.uid(), there.gid()) == owner(attr.uid, attr.gid);
-                let has_mode = there.mode() & PERMISSIONS == attrs_to_copy(attr).mode & !withheld;
-                if attr.has_xattrs || !has_owner || !has_mode {
-                    self.up_to_date.push(Original { from, to, attr: attr.clone(), withheld });
-                }
-            }
+        let file = PendingDownload { limits: self.limits(&to), from, to, attr: attr.clone() };
+        let is_alike =
+            |it: Metadata| it.is_file() && (it.len(), mtime(&it)) == (attr.size, attr.mtime);
+        match attr.kind {
+            Kind::Symlink => self.links.push(file),
+            _ if there.is_some_and(is_alike) => self.lookalikes.push(file),
+            _ => self.download(file),
         }
         Ok(())
     }
@@ -247,9 +265,9 @@ impl Plan {
             }
             Err(error) => Err(Failure::of_local(&to, &error)),
             Ok(()) => {
-                let (attr, withheld) = (entry.attr.clone(), self.exposure.withheld(&to));
+                let (attr, limits) = (entry.attr.clone(), self.limits(&to));
                 self.exposure.enter(&to, text::shown(&to), attr.mode, None);
-                self.dirs.push(Original { from, to, attr, withheld });
+                self.dirs.push(PendingDownload { from, to, attr, limits });
                 Ok(())
             }
         }
@@ -264,11 +282,22 @@ impl Plan {
     ) -> Result<()> {
         let copy = to.metadata().map_err(|error| Failure::of_local(to, &error))?;
         // An ACL that cannot be read counts as closed.
-        let mode = Attributes::read_remote(client, from, source).await.0.mode(source.mode);
+        let others = Attributes::read_remote(client, from, source, self.top.as_deref()).await.0;
+        let permitted = others.source.permitted_locally(to);
+        let mode = others.mode(source.mode) & permitted.map_err(|it| Failure::of_local(to, &it))?;
         let source = (mode, owner(source.uid, source.gid));
         let (source, copy) = comparable(source, (copy.mode(), (copy.uid(), copy.gid())));
         self.exposure.enter(to, text::shown(to), source, copy);
         Ok(())
+    }
+}
+
+/// [`Limits::top`] of an argument, if it matters. Without it, copies get fewer permissions.
+async fn top_of(client: &Client, path: &TreePath, attr: &Attr) -> Option<Original> {
+    match attr.kind {
+        Kind::Directory => client.permissions_of(attr).await.ok(),
+        _ if !attr.has_xattrs && Original::of(attr).treats_all_alike() => None,
+        _ => client.permissions_of_parent(path).await.ok().flatten(),
     }
 }
 
@@ -285,11 +314,14 @@ fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
 }
 
 /// Adds the missing attributes to a file whose data is up to date.
-async fn complete(client: Client, Original { from, to, attr, withheld }: Original) -> Result<()> {
-    let (others, read) = Attributes::read_remote(&client, &from, &attr).await;
+async fn complete(
+    client: Client,
+    PendingDownload { from, to, attr, limits }: PendingDownload,
+) -> Result<()> {
+    let (others, read) = limits.attributes(&client, &from, &attr).await;
     let given = others.without_existing(&to).and_then(|others| {
         let result = others.apply_local(&local::open_path(&to)?);
-        let mode = others.mode(attrs_to_copy(&attr).mode) & !withheld;
+        let mode = others.mode(attrs_to_copy(&attr).mode) & others.source.permitted_locally(&to)?;
         if read.is_err() || to.metadata()?.mode() & PERMISSIONS == mode {
             return result;
         }
@@ -300,10 +332,13 @@ async fn complete(client: Client, Original { from, to, attr, withheld }: Origina
 
 /// Sets the final attributes of a directory after it has been filled. If they cannot be read, it
 /// stays unfinished.
-async fn finish(client: &Client, Original { from, to, attr, withheld }: &Original) -> Result<()> {
-    let (others, read) = Attributes::read_remote(client, from, attr).await;
+async fn finish(
+    client: &Client,
+    PendingDownload { from, to, attr, limits }: &PendingDownload,
+) -> Result<()> {
+    let (others, read) = limits.attributes(client, from, attr).await;
     read?;
-    let mode = others.mode(attr.mode) & DIRECTORY_BITS & !withheld;
+    let mode = (&others.source, others.mode(attr.mode) & DIRECTORY_BITS);
     let set = File::open(to).and_then(|file| {
         let given = others.apply_local(&file);
         copy_access::set_first_mode(to, mode, to)?;

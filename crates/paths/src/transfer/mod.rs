@@ -1,9 +1,10 @@
 //! `dfs get`, `put` and `cp`: copy files from, to and on the server, several at a time.
 //!
-//! Each command plans its arguments, skips files with the same size and time, and runs the rest in
+//! Each command plans its arguments, skips the targets that are up to date, and runs the rest in
 //! a worker pool. A file is replaced atomically, so an interrupted copy leaves the old one.
 
 pub mod attributes;
+mod compare;
 pub mod cp;
 mod download;
 mod exposure;

@@ -48,7 +48,7 @@ impl Omission {
         }
     }
 
-    pub(super) fn is_reported(self) -> bool {
+    fn is_reported(self) -> bool {
         REPORTED.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&self)
     }
 }

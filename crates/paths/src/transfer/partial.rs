@@ -83,8 +83,9 @@ impl PartialFile {
         copy_access::set_first_group(&self.temporary, target)?;
         let given = others.apply_local(&self.file);
         set_mtime(&self.file, kept.mtime)?;
-        copy_access::set_first_mode(&self.temporary, others.mode(kept.mode), target)?;
-        // After a power loss, the size and the time must not vouch for data that is missing.
+        let mode = (&others.source, others.mode(kept.mode));
+        copy_access::set_first_mode(&self.temporary, mode, target)?;
+        // After a power loss, the name must not lead to data that is missing.
         self.file.sync_all()?;
         std::fs::rename(&self.temporary, target)?;
         given

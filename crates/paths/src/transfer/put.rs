@@ -6,7 +6,7 @@ use super::omission::{HardLinks, Omission};
 use super::reading::{self, Version};
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, PIECES_AHEAD, destination_kind, mtime};
+use super::{CopyPool, PIECES_AHEAD, compare, destination_kind, mtime};
 use crate::client::{
     Announcement, Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries,
 };
@@ -14,6 +14,7 @@ use crate::failure::{ErrorReporter, Failure, Result, joined};
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::{Attempt, Progress};
 use crate::{mounts, text};
+use dfs_core::access::CopyGroup;
 use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -34,7 +35,6 @@ const PRIVATE: u32 = 0o600;
 struct Plan<'c> {
     client: &'c Client,
     files: Vec<PendingUpload>,
-    bytes: u64,
     errors: ErrorReporter,
     targets: Targets,
     exposure: Exposure,
@@ -70,6 +70,32 @@ struct PendingUpload {
     old: Option<Attr>,
     /// The permissions that the copy must not have.
     withheld: u32,
+    /// Whether `old` has the data already.
+    has_data: bool,
+}
+
+impl PendingUpload {
+    /// The destination, if it has the size and the time of the source.
+    fn lookalike(&self) -> Option<&Attr> {
+        let stamp = (Kind::File, self.local.len(), mtime(&self.local));
+        self.old.as_ref().filter(|old| (old.kind, old.size, old.mtime) == stamp)
+    }
+
+    /// Whether the destination is known to be complete. An earlier copy may have been interrupted
+    /// after the data.
+    fn is_done(&self) -> bool {
+        let Some(old) = self.old.as_ref().filter(|_| self.has_data) else { return false };
+        let Ok(others) = Attributes::read_local(&self.from, &self.local) else { return false };
+        let permitted = others.source.permitted(CopyGroup::Id(old.gid), None);
+        let mode = self.local.mode() & permitted & !self.withheld;
+        (others.source.is_unrestricted() || !old.has_xattrs)
+            && (old.mode ^ mode) & PERMISSIONS == 0
+            && !others.may_lack(old)
+    }
+
+    fn bytes(&self) -> u64 {
+        if self.has_data { 0 } else { self.local.len() }
+    }
 }
 
 /// Copies files and trees. An interrupted upload leaves the destination unchanged.
@@ -78,7 +104,7 @@ pub async fn run(client: &Client, here: &[u8], sources: &[PathBuf], to: &OsStr) 
     let there = client.find(&to).await?;
     let (errors, targets) = (ErrorReporter::new(), Targets::default());
     let (exposure, hard_links) = Default::default();
-    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets, exposure, hard_links };
+    let mut plan = Plan { client, files: vec![], errors, targets, exposure, hard_links };
     for from in sources {
         plan.exposure = Exposure::default();
         let planned = Box::pin(plan.add(from, &to, there.as_ref(), sources.len())).await;
@@ -91,12 +117,17 @@ pub async fn run(client: &Client, here: &[u8], sources: &[PathBuf], to: &OsStr) 
 impl Plan<'_> {
     /// Copies the files that were added so far.
     async fn execute(&mut self) -> Result<()> {
-        let progress = Progress::with_total(std::mem::take(&mut self.bytes));
+        let mut files = std::mem::take(&mut self.files);
+        let pairs = files.iter().filter_map(|it| Some((it.from.as_path(), it.lookalike()?)));
+        let equal = Box::pin(compare::local_with_remote(self.client, pairs.collect())).await?;
+        let lookalikes = files.iter_mut().filter(|it| it.lookalike().is_some());
+        lookalikes.zip(equal).for_each(|(pending, is_equal)| pending.has_data = is_equal);
+        files.retain(|pending| !pending.is_done());
+        let progress = Progress::with_total(files.iter().map(PendingUpload::bytes).sum());
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
-        for pending in self.files.drain(..) {
-            let is_there = pending.old.as_ref().is_some_and(|old| has_content(old, &pending.local));
-            let bytes = if is_there { 0 } else { pending.local.len() };
+        for pending in files {
+            let bytes = pending.bytes();
             pool.begin(bytes, Box::pin(file(self.client.clone(), pending, progress.clone())))
                 .await?;
         }
@@ -187,7 +218,9 @@ impl Plan<'_> {
         let known: HashMap<Vec<u8>, Entry> = match &dir.existing {
             Some(_) if dir.is_contents => self.list(&dir.to).await?,
             Some(copy) => {
-                let source = read_attributes(&dir.from, &dir.local).0.mode(dir.local.mode());
+                let others = read_attributes(&dir.from, &dir.local).0;
+                let mode = (&others.source, others.mode(dir.local.mode()));
+                let source = replace::permitted(self.client, mode, &dir.to, Some(copy)).await?;
                 let source = (source, owner(dir.local.uid(), dir.local.gid()));
                 let (source, copy) = comparable(source, (copy.mode, (copy.uid, copy.gid)));
                 self.exposure.enter(&key(&dir.to), &dir.to, source, copy);
@@ -220,14 +253,17 @@ impl Plan<'_> {
     async fn create_dir(&mut self, dir: &Dir) -> Result<()> {
         let (others, read) = read_attributes(&dir.from, &dir.local);
         let (source, key) = (others.mode(dir.local.mode()), key(&dir.to));
-        let mode = source & !self.exposure.withheld(&key);
-        let made = replace::create_dir(self.client, &dir.to, mode).await?;
+        let mode = (&others.source, source & !self.exposure.withheld(&key));
+        let mut made = replace::create_dir(self.client, mode, &dir.to).await?;
         self.exposure.enter(&key, &dir.to, source, None);
-        let stored = Box::pin(others.apply_remote(self.client, &dir.to, &made)).await;
+        let stored = Box::pin(others.apply_remote(self.client, &dir.to, &mut made)).await;
+        if !others.source.is_unrestricted() {
+            Box::pin(replace::set_permitted(self.client, mode, &dir.to, &mut made)).await?;
+        }
         self.errors.take(read.and(stored))
     }
 
-    /// Adds a file or creates a symbolic link, unless the destination is up to date.
+    /// Adds a file, or creates a symbolic link.
     async fn file(
         &mut self,
         from: PathBuf,
@@ -237,9 +273,9 @@ impl Plan<'_> {
     ) -> Result<()> {
         self.hard_links.add((local.dev(), local.ino()), local.nlink(), text::shown(&from));
         if local.is_symlink() {
-            let link = self.link(&from, &to, there).await?;
+            let mut link = self.link(&from, &to, there).await?;
             return Attributes::read_local(&from, &local)?
-                .apply_remote(self.client, &to, &link)
+                .apply_remote(self.client, &to, &mut link)
                 .await;
         }
         if !local.is_file() {
@@ -247,18 +283,7 @@ impl Plan<'_> {
         }
         let old = there.map(|there| there.attr.clone());
         let withheld = self.exposure.withheld(&key(&to));
-        match old.as_ref().filter(|old| has_content(old, &local)) {
-            // An earlier copy may have been interrupted after the data.
-            Some(old) => {
-                let others = Attributes::read_local(&from, &local)?.without_permissions(withheld);
-                let has_mode = (old.mode ^ others.mode(local.mode())) & PERMISSIONS == 0;
-                if has_mode && !others.may_lack(old) {
-                    return Ok(());
-                }
-            }
-            None => self.bytes += local.len(),
-        }
-        self.files.push(PendingUpload { from, to, local, old, withheld });
+        self.files.push(PendingUpload { from, to, local, old, withheld, has_data: false });
         Ok(())
     }
 
@@ -277,10 +302,6 @@ impl Plan<'_> {
     }
 }
 
-fn has_content(there: &Attr, local: &Metadata) -> bool {
-    there.kind == Kind::File && there.size == local.len() && there.mtime == mtime(local)
-}
-
 /// The attributes for the copy of a file or a directory, and any error in reading them.
 fn read_attributes(from: &Path, local: &Metadata) -> (Attributes, Result<()>) {
     match Attributes::read_local(from, local) {
@@ -290,25 +311,28 @@ fn read_attributes(from: &Path, local: &Metadata) -> (Attributes, Result<()>) {
 }
 
 async fn file(client: Client, pending: PendingUpload, progress: Progress) -> Result<()> {
-    let PendingUpload { from, to, local, mut old, withheld } = pending;
+    let PendingUpload { from, to, mut local, mut old, withheld, has_data } = pending;
     let unreadable = |error| Failure::of_local(&from, &error);
     let (others, read) = read_attributes(&from, &local);
-    let bits = others.mode(PERMISSIONS) & !withheld;
-    let there = match old.take_if(|old| has_content(old, &local)) {
-        Some(mut same) => {
-            replace::set_permissions(&client, &to, &mut same, local.mode() & bits).await?;
-            same
-        }
+    let (source, bits) = (&others.source, others.mode(PERMISSIONS) & !withheld);
+    let mut there = match old.take_if(|_| has_data) {
+        Some(same) => same,
         None => {
             let file = Arc::new(reading::open(&from).map_err(unreadable)?);
-            let mode = file.metadata().map_err(unreadable)?.mode() & bits;
-            let new = NewNode::File(Some(mode));
+            local = file.metadata().map_err(unreadable)?;
+            let bits = replace::permitted(&client, (source, bits), &to, old.as_ref()).await?;
+            let new = NewNode::File(Some(local.mode() & bits));
             let target = Replacement::begin(&client, &to, old.as_ref(), new).await?;
             let stored = content(&client, &from, &file, bits, &target.path, &progress).await;
             target.end(&client, stored).await?
         }
     };
-    read.and(others.apply_remote(&client, &to, &there).await)
+    let applied = others.apply_remote(&client, &to, &mut there).await;
+    if has_data || !source.is_unrestricted() {
+        let mode = (source, local.mode() & bits);
+        Box::pin(replace::set_permitted(&client, mode, &to, &mut there)).await?;
+    }
+    read.and(applied)
 }
 
 /// Stores the data of a file descriptor. As with cp(1), an existing file keeps its permissions.

@@ -2,11 +2,11 @@
 
 use super::omission::Omission;
 use crate::client::{Client, Entry, NewFile};
+use crate::copy_source::CopySource;
 use crate::failure::{Failure, Result};
-use crate::path::{self, TreePath};
+use crate::path::TreePath;
 use bytes::Bytes;
 use dfs_core::Code;
-use dfs_core::access::{ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, Kind, S_ISGID};
 use dfs_core::sync::SyncedAttrs;
 use std::hash::{BuildHasher, RandomState};
@@ -114,9 +114,32 @@ impl Replacement {
     }
 }
 
+/// The part of `mode` that `source` permits for a copy at `to`, which is `old` or else new.
+pub(crate) async fn permitted(
+    client: &Client,
+    (source, mode): (&CopySource, u32),
+    to: &TreePath,
+    old: Option<&Attr>,
+) -> Result<u32> {
+    let permitted = source.permitted_remotely(client, to, old).await;
+    Ok(mode & permitted.map_err(|error| Failure::of_server(to, &error))?)
+}
+
+/// Gives a copy as much of `mode` as its source permits with the group and ACL that it now has.
+pub(crate) async fn set_permitted(
+    client: &Client,
+    (source, mode): (&CopySource, u32),
+    to: &TreePath,
+    copy: &mut Attr,
+) -> Result<()> {
+    let mode = if copy.kind == Kind::Directory { mode | OWNER_ACCESS } else { mode };
+    let mode = permitted(client, (source, mode & PERMISSIONS), to, Some(copy)).await?;
+    set_permissions(client, to, copy, mode).await
+}
+
 /// Gives a file these permissions, unless it has them or belongs to another user. It gains none
 /// that a default ACL denies to a new copy.
-pub(crate) async fn set_permissions(
+async fn set_permissions(
     client: &Client,
     path: &TreePath,
     attr: &mut Attr,
@@ -129,6 +152,7 @@ pub(crate) async fn set_permissions(
     if attr.mode & PERMISSIONS == mode {
         return Ok(());
     }
+    let mode = if attr.kind == Kind::Directory { mode | attr.mode & !PERMISSIONS } else { mode };
     match Box::pin(client.set_copied_mode(path, mode)).await {
         Ok(()) => attr.mode = mode,
         Err(error) if error.code == Code::NotPermitted => Omission::OwnerOnly.report(path),
@@ -142,16 +166,19 @@ pub(crate) async fn set_permissions(
 
 /// The permissions that the default ACL of its directory leaves a new file at `path`.
 async fn inheritable_permissions(client: &Client, path: &TreePath) -> u32 {
-    let directory = TreePath::new(b"", path::split(&path.absolute()).0);
     // The caller need not be able to read the directory.
-    let xattrs = client.xattrs_and_acls(&directory).await.unwrap_or_default();
-    let default = xattrs.iter().find(|(name, _)| name == ACL_DEFAULT);
-    default.and_then(|(_, acl)| Acl::decode(acl).ok()).map_or(PERMISSIONS, |acl| acl.mode())
+    let directory = client.permissions_of_parent(path).await.ok().flatten();
+    directory.and_then(|it| it.default_acl).map_or(PERMISSIONS, |acl| acl.mode())
 }
 
-/// Creates the copy of a directory that has this mode. Its owner may always fill it.
-pub(crate) async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> Result<Attr> {
-    let mode = mode & DIRECTORY_BITS | OWNER_ACCESS;
+/// Creates the copy of a directory, with as much of `mode` as its source permits. Its owner may
+/// always fill it.
+pub(crate) async fn create_dir(
+    client: &Client,
+    mode: (&CopySource, u32),
+    path: &TreePath,
+) -> Result<Attr> {
+    let mode = permitted(client, mode, path, None).await? & DIRECTORY_BITS | OWNER_ACCESS;
     let made = match client.make_single_dir(path, mode).await {
         Ok(made) => made.attr,
         // The directory may exist already. One that is more open is not the result of this call.

@@ -6,8 +6,8 @@ use crate::local::fs::WORK_DIR;
 use crate::local::ignore::FILE;
 use crate::local::watcher::{self, LocalEvent, Scan};
 use crate::local::workdir::KEPT;
-use crate::sides::remote::permissions_of;
 use dfs_core::attr::Kind;
+use dfs_core::new_inode::Original;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{Inodes, is_below};
 use dfs_paths::client::WatchUpdate;
@@ -69,7 +69,7 @@ impl Engine {
     }
 
     /// Queues every path whose scanned state differs from the journal.
-    pub(super) fn handle_scan(&mut self, from: &[u8], below: Scan) -> Result<(), StepError> {
+    pub(super) fn handle_scan(&mut self, from: &[u8], below: Scan) {
         let now = self.now();
         let found: HashSet<&[u8]> = below.found.iter().map(|(path, _)| &path[..]).collect();
         let is_closed = |path: &[u8]| {
@@ -82,9 +82,6 @@ impl Engine {
         drop(journal);
         let mut news = below.found;
         news.retain(|(path, meta)| !self.sides.is_unchanged_locally(path, meta));
-        let permissions = &self.sides.permissions;
-        changed.iter().try_for_each(|path| permissions.note_change(path, None))?;
-        news.iter().try_for_each(|(path, meta)| permissions.note_change(path, Some(meta)))?;
         changed.extend(news.into_iter().map(|(path, _)| path));
         changed.iter().for_each(|path| self.enqueue(path, now));
         let is_rescanned = |dir: &Vec<u8>| from.is_empty() || dir == from || is_below(dir, from);
@@ -101,7 +98,6 @@ impl Engine {
         if from.is_empty() && self.full_scan.end(self.now()) {
             self.rescan();
         }
-        Ok(())
     }
 
     /// Handles a local event.
@@ -146,7 +142,6 @@ impl Engine {
         if meta.as_ref().is_some_and(|meta| is_own(meta) || is_ignored(meta)) {
             return Ok(());
         }
-        self.sides.permissions.note_change(&path, meta.as_ref())?;
         self.queue.postpone(&path, due, POSTPONE_MAX);
         self.note_initial(&path);
         // The kernel reports only the name by which a file was written.
@@ -198,7 +193,7 @@ impl Engine {
         }
         // The others are examined, which also reads their ACLs.
         let plain = update.found.iter().filter(|entry| !entry.attr.has_xattrs);
-        let seen = plain.map(|it| (&it.path[..], it.attr.ino.0, permissions_of(&it.attr)));
+        let seen = plain.map(|it| (&it.path[..], it.attr.ino.0, Original::of(&it.attr)));
         self.sides.journal.lock().observe_all(seen)?;
         for entry in update.found {
             let is_ignored = self.sides.ignore.has(&entry.path, entry.attr.kind == Kind::Directory)

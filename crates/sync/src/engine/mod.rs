@@ -235,9 +235,6 @@ impl Engine {
                 self.queue.add(&path, now, last);
             }
         }
-        if self.is_done() {
-            self.sides.permissions.note_idle();
-        }
         if now >= self.paused_until {
             self.dispatch(now);
         }
@@ -263,7 +260,8 @@ impl Engine {
             }
             Some(ended) = self.scans.join_next() => {
                 let (from, below) = joined(ended);
-                self.handle_scan(&from, below)
+                self.handle_scan(&from, below);
+                Ok(())
             }
             () = tokio::time::sleep(pause) => Ok(()),
         }

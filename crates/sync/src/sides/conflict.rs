@@ -4,7 +4,7 @@ use super::remote::Remote;
 use crate::error::StepError;
 use crate::host::Host;
 use crate::local::fs::{CONFLICT, Location, Root, now, rename_new, with_suffix};
-use crate::state::journal::Journal;
+use crate::state::journal::{Journal, Skipped};
 use crate::state::log::Log;
 use dfs_core::Code;
 use dfs_core::sync::Direction;
@@ -92,6 +92,9 @@ impl Conflicts {
             }
             let original = self.journal.lock().original(path)?;
             self.journal.lock().set_original(&copy, original.as_ref())?;
+            let mode = self.journal.lock().skipped(path).mode;
+            let mode = mode.filter(|_| split(&copy).0 == split(path).0);
+            self.journal.lock().set_skipped(&copy, Skipped { mode, mtime: None })?;
             if split(&copy).0 != split(path).0 {
                 make_private(from)?;
             }

@@ -8,6 +8,7 @@ use crate::host::Host;
 use crate::local::fs::Root;
 use crate::local::workdir::{RESUMABLE, TEMPORARY, UniqueNumbers};
 use dfs_core::Code;
+use dfs_core::attr::Attr;
 use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs};
 use dfs_paths::client::{Content, DELTA_MIN};
 use dfs_paths::progress::Progress;
@@ -66,14 +67,13 @@ impl Downloader {
         location.open().ok()
     }
 
-    /// Downloads a file to `to`. Returns its state on the server, and whether it may have extended
-    /// attributes.
+    /// Downloads a file to `to`. Returns its state and its attributes on the server.
     pub async fn receive(
         &self,
         path: &[u8],
         to: &mut TempFile,
         mode: impl Fn(SyncedAttrs) -> u32,
-    ) -> Result<(RemoteState, bool), StepError> {
+    ) -> Result<(RemoteState, Attr), StepError> {
         // The data also stays if the step is cancelled.
         to.stays = to.is_resumable;
         let earlier = to.is_resumable.then(|| File::open(&to.path).ok()).flatten();
@@ -103,7 +103,7 @@ impl Downloader {
         mut content: Content,
         to: &Path,
         mode: impl Fn(SyncedAttrs) -> u32,
-    ) -> Result<dfs_core::Result<(RemoteState, bool)>, StepError> {
+    ) -> Result<dfs_core::Result<(RemoteState, Attr)>, StepError> {
         let there = remote_state(&content.entry)?;
         let EntryContent::File { size, .. } = there.state.thing else {
             return Err(StepError::Changed);
@@ -122,6 +122,6 @@ impl Downloader {
         let (checksum, _) = complete.ok_or(StepError::Changed)?;
         let file = EntryContent::File { size, checksum: Some(checksum) };
         let state = State { thing: file, kept: there.state.kept };
-        Ok(Ok((RemoteState { state, ..there }, content.entry.attr.has_xattrs)))
+        Ok(Ok((RemoteState { state, ..there }, content.entry.attr)))
     }
 }

@@ -10,7 +10,6 @@ pub mod permissions;
 pub mod remote;
 pub mod rename;
 mod replacement;
-mod vanished;
 
 use crate::error::{Refusal, StepError};
 use crate::host::Host;
@@ -240,6 +239,9 @@ impl Sides {
 
     /// Whether the server's entry matches the journal.
     pub fn is_unchanged_remotely(&self, entry: &Entry) -> bool {
+        if self.permissions.may_need_local_limit(&entry.path, &entry.attr) {
+            return false;
+        }
         let journal = self.journal.lock();
         let (Some(record), Ok(there)) = (journal.get(&entry.path), remote_state(entry)) else {
             return false;
@@ -258,6 +260,12 @@ impl Sides {
     /// Whether a local file matches the journal.
     pub fn is_unchanged_locally(&self, path: &[u8], meta: &Metadata) -> bool {
         let stamp = Stamp::of(meta);
+        // A new group or ACL of a directory shows only in its ctime.
+        let is_recorded = || self.journal.lock().get(path).is_some_and(|it| it.stamp == stamp);
+        let is_chosen = || self.permissions.has_chosen_readers(path, meta).unwrap_or(false);
+        if meta.is_dir() && !is_recorded() && is_chosen() {
+            return false;
+        }
         let (journal, Some(kind)) = (self.journal.lock(), kind(meta)) else { return false };
         let Some(record) = journal.get(path) else { return false };
         // A change of the extended attributes would have changed the ctime.

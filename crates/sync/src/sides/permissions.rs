@@ -3,11 +3,14 @@
 //! The local copy has neither the group nor the ACL of the server's file. Whenever its data goes
 //! into a new inode, that inode takes them from the journal's [`Original`].
 
+mod copies;
+
+pub use copies::local_source;
+
 use super::LocalEntry;
 use super::remote::Remote;
-use super::vanished::{Vanished, is_same_inode};
 use crate::error::StepError;
-use crate::local::fs::{Location, OWNER_ACCESS, Root, now};
+use crate::local::fs::{Location, OWNER_ACCESS, Root, creation_time};
 use crate::state::journal::{Journal, Record, Skipped};
 use crate::state::log::Log;
 use dfs_core::Code;
@@ -16,10 +19,9 @@ use dfs_core::new_inode::Original;
 use dfs_core::sync::{Direction, EntryContent, Inodes, RemoteState, SyncedAttrs, above};
 use dfs_core::time::Timestamp;
 use dfs_paths::client::Entry;
-use dfs_paths::failure::Failure;
 use dfs_paths::path::split;
 use dfs_paths::transfer::omission::Omission;
-use dfs_paths::{copy_access, local, text};
+use dfs_paths::{copy_access, local};
 use parking_lot::Mutex;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -32,14 +34,14 @@ pub struct Permissions {
     journal: Arc<Mutex<Journal>>,
     direction: Direction,
     log: Log,
-    /// Locked after the journal.
-    vanished: Mutex<Vanished>,
 }
 
 /// How to create an entry on the server.
 pub struct Creation {
-    /// The mode of the local entry.
+    /// The mode that it is to have.
     mode: u32,
+    /// The local entry is plain, so that a default ACL may replace the umask.
+    is_plain: bool,
     original: Option<Original>,
 }
 
@@ -47,7 +49,10 @@ impl Creation {
     /// The mode to request.
     pub fn initial_mode(&self) -> u32 {
         let derived = self.original.as_ref().map(|original| original.initial_mode(self.mode));
-        derived.unwrap_or_else(|| local::requested_mode(self.mode))
+        derived.unwrap_or_else(|| match self.is_plain {
+            true => local::requested_mode(self.mode),
+            false => self.mode,
+        })
     }
 }
 
@@ -59,56 +64,7 @@ impl Permissions {
         direction: Direction,
         log: Log,
     ) -> Permissions {
-        Permissions { root, remote, journal, direction, log, vanished: Mutex::default() }
-    }
-
-    /// Notes a local entry, or its absence, that differs from the journal. Must precede the steps
-    /// of the paths that changed later.
-    pub fn note_change(&self, path: &[u8], meta: Option<&Metadata>) -> Result<(), StepError> {
-        let journal = self.journal.lock();
-        Ok(self.vanished.lock().note(&journal, path, meta)?)
-    }
-
-    /// Notes that a local deletion has reached the server.
-    pub fn note_deletion(&self, path: &[u8]) {
-        self.vanished.lock().note_deletion(path, now());
-    }
-
-    /// Notes that every known change has been examined.
-    pub fn note_idle(&self) {
-        *self.vanished.lock() = Vanished::default();
-    }
-
-    /// The path and the permissions of a restricted file that an unknown local file may come from.
-    pub fn suspected_original(
-        &self,
-        path: &[u8],
-        meta: &Metadata,
-    ) -> Result<Option<(Vec<u8>, Original)>, StepError> {
-        let journal = self.journal.lock();
-        Ok(self.vanished.lock().suspect((&self.root, &journal), path, meta)?)
-    }
-
-    /// Private permissions for such a file. It gets the original's group and ACL, so that `chmod`
-    /// suffices to admit the original's readers.
-    fn private_original(
-        &self,
-        path: &[u8],
-        meta: &Metadata,
-    ) -> Result<Option<Original>, StepError> {
-        let Some((former, original)) = self.suspected_original(path, meta)? else {
-            return Ok(None);
-        };
-        let private = Original { mode: original.mode & 0o700, ..original };
-        if self.journal.lock().original(path)?.as_ref() != Some(&private) {
-            let why = format!(
-                "uploaded as private, because it may be a version of the restricted file {}",
-                text::safe(&former)
-            );
-            let hint = "Check its group and ACL on the server, and share it with chmod.";
-            self.log.warn(&Failure::new(text::safe(path), why).hint(hint));
-        }
-        Ok(Some(private))
+        Permissions { root, remote, journal, direction, log }
     }
 
     /// Reads the server's entry, and remembers its permissions.
@@ -119,14 +75,19 @@ impl Permissions {
     }
 
     /// Plans the creation of an entry whose local one has this mode, and notes it in the journal.
-    pub fn creation(&self, path: &[u8], mode: u32, is_dir: bool) -> Result<Creation, StepError> {
-        let journal = self.journal.lock();
-        let original = journal.original(path)?;
+    pub async fn creation(
+        &self,
+        path: &[u8],
+        mode: u32,
+        is_dir: bool,
+    ) -> Result<Creation, StepError> {
+        let original = self.journal.lock().original(path)?;
         let original = original.filter(|it| it.is_directory == is_dir && !it.is_public());
+        let (mode, is_plain) = Box::pin(self.mode_of_upload(path, mode, original.as_ref())).await?;
         if original.is_some() {
-            journal.begin_creation(path)?;
+            self.journal.lock().begin_creation(path)?;
         }
-        Ok(Creation { mode, original })
+        Ok(Creation { mode, is_plain, original })
     }
 
     /// Completes a creation that was interrupted, if the entry still has its initial mode. Returns
@@ -137,6 +98,7 @@ impl Permissions {
         };
         if let Some((local, made)) = self.root.meta(path)?.zip(self.remote.lookup(path).await?) {
             let mode = local.mode() & 0o777 | if local.is_dir() { OWNER_ACCESS } else { 0 };
+            let (mode, _) = self.mode_of_upload(path, mode, Some(&original)).await?;
             let is_initial = (made.attr.kind == Kind::Directory) == original.is_directory
                 && made.attr.mode & 0o077 & !original.initial_mode(mode) == 0;
             if is_initial {
@@ -222,7 +184,7 @@ impl Permissions {
     pub async fn complete_creation(
         &self,
         path: &[u8],
-        Creation { mode, original }: Creation,
+        Creation { mode, original, .. }: Creation,
         made: Entry,
     ) -> Result<Entry, StepError> {
         let Some(original) = original else { return Ok(made) };
@@ -240,7 +202,7 @@ impl Permissions {
         mode: u32,
     ) -> Result<dfs_core::Result<Entry>, StepError> {
         self.adopt_original(path).await?;
-        let creation = self.creation(path, mode | OWNER_ACCESS, true)?;
+        let creation = self.creation(path, mode | OWNER_ACCESS, true).await?;
         Ok(match self.remote.make_dir(path, creation.initial_mode()).await {
             Ok(made) => Ok(self.complete_creation(path, creation, made).await?),
             failed => failed,
@@ -249,13 +211,16 @@ impl Permissions {
 
     /// The mode to record for a new entry that got the mode `made` instead of `sent`, as a default
     /// ACL can cause. The server's mode stays: the local entry takes it in the next step or, if it
-    /// must not change, keeps its mode `local`.
+    /// must not change or that mode is skipped, keeps its mode `local`.
     pub fn mode_to_record(
         &self,
         path: &[u8],
         local: u32,
         (sent, made): (u32, u32),
     ) -> Result<u32, StepError> {
+        if self.journal.lock().skipped(path).mode == Some(local) {
+            return Ok(made);
+        }
         if made == sent || self.direction.may_change(true) {
             return Ok(sent);
         }
@@ -269,6 +234,7 @@ impl Permissions {
         let Some(original) = self.original_of(path).await? else { return Ok(false) };
         let differs = self.differs(path, &original)?;
         self.journal.lock().set_original(path, Some(&original))?;
+        self.note_withheld(path, original)?;
         Ok(differs)
     }
 
@@ -312,9 +278,6 @@ impl Permissions {
         // A concurrent step may already have given the former name to another file.
         let known = self.journal.lock().departed(ino)?.filter(|it| is_same(it.ctime));
         let known = known.filter(|it| former.is_none_or(|former| *former == it.path));
-        if former.is_none() && known.is_none() && meta.is_file() {
-            return self.private_original(path, &meta);
-        }
         let original = known.map_or(recorded, |it| it.original);
         Ok(original.filter(|it| it.is_directory == meta.is_dir() && !it.is_public()))
     }
@@ -377,4 +340,9 @@ impl Permissions {
         }
         Ok(())
     }
+}
+
+/// Whether a local entry is the recorded inode, and has not merely reused its number.
+fn is_same_inode(meta: &Metadata, ino: u64, ctime: Timestamp) -> bool {
+    meta.ino() == ino && (ctime == Timestamp::default() || creation_time(meta) <= Some(ctime))
 }

@@ -3,7 +3,7 @@
 use crate::error::{Refusal, StepError};
 use dfs_core::Code;
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
-use dfs_core::attr::{Attr, Kind};
+use dfs_core::attr::Kind;
 use dfs_core::new_inode::Original;
 use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
 use dfs_paths::client::{Client, Entry, Transfers};
@@ -45,7 +45,7 @@ impl Remote {
     pub async fn read(&self, path: &[u8]) -> Result<Option<(RemoteState, Original)>, StepError> {
         let place = self.place(path);
         let Some(entry) = self.client.lookup(&place).await? else { return Ok(None) };
-        let (mut there, mut original) = (remote_state(&entry)?, permissions_of(&entry.attr));
+        let (mut there, mut original) = (remote_state(&entry)?, Original::of(&entry.attr));
         if entry.attr.has_xattrs {
             let mut all = match self.client.xattrs_and_acls(&place).await {
                 // A directory that cannot be read is reported later. Its ACL may exclude anybody.
@@ -87,12 +87,6 @@ impl Remote {
             ))),
         }
     }
-}
-
-/// The permissions of a server entry, without its ACLs.
-pub fn permissions_of(attr: &Attr) -> Original {
-    let (&Attr { uid, gid, mode, .. }, is_directory) = (attr, attr.kind == Kind::Directory);
-    Original { uid, gid, mode, is_directory, acl: None, default_acl: None }
 }
 
 /// Converts a server entry, without its extended attributes.

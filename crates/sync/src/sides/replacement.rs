@@ -42,7 +42,6 @@ impl Replacer {
         path: &[u8],
         expected: Option<&Stamp>,
     ) -> Result<(), StepError> {
-        dfs_paths::copy_access::prepare_for(new, &location.at())?;
         let Some(expected) = expected else { return Ok(rename_new(new, &location.at())?) };
         if location.meta()?.map(|meta| Stamp::of(&meta)) != Some(*expected) {
             return Err(StepError::Changed);

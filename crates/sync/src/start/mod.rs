@@ -23,6 +23,7 @@ use crate::state::server::ServerState;
 use dfs_core::sync::Direction;
 use dfs_paths::address::Source;
 use dfs_paths::client::{Client, Entry, Piece};
+use dfs_paths::copy_source::CopySource;
 use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::TreePath;
 use dfs_paths::text;
@@ -217,10 +218,14 @@ impl<'a> RunSetup<'a> {
 
     /// Creates the remote directory with the mode of the local one, which may protect its files.
     async fn create_remote(&self, client: &Client) -> Result<Entry, StepError> {
-        let mode = self.root.dir(b"")?.metadata()?.mode() & 0o777;
-        let mode = dfs_paths::local::requested_mode(mode | OWNER_ACCESS);
         let parent = TreePath::new(b"", dfs_paths::path::split(&self.remote.absolute()).0);
         client.make_dir(&parent, None, true).await?;
+        let (top, meta) = (self.root.at(".".as_ref()), self.root.dir(b"")?.metadata()?);
+        let (source, mode) = (CopySource::local(&top, &meta)?, meta.mode() & 0o777 | OWNER_ACCESS);
+        let mode = match source.is_unrestricted() {
+            true => dfs_paths::local::requested_mode(mode),
+            false => mode & source.permitted_remotely(client, &self.remote, None).await?,
+        };
         Ok(client.make_dir(&self.remote, Some(mode), true).await?)
     }
 

@@ -241,8 +241,9 @@ impl Journal {
         for old in all(self, from) {
             let record = self.records.get(&old).cloned();
             let new = [to, &old[from.len()..]].concat();
-            self.move_permissions(&old, &new)?;
+            let left = self.move_permissions(&old, &new)?;
             self.set(&old, None)?;
+            self.set_skipped(&old, left)?;
             self.set(&new, record)?;
         }
         self.run("COMMIT", params![])

@@ -8,6 +8,7 @@ use crate::error::StepError;
 use crate::local::fs::{Stamp, rename_new};
 use crate::local::ignore::FILE;
 use crate::sides::download::TempFile;
+use crate::sides::permissions::local_source;
 use crate::sides::remote::remote_state;
 use crate::sides::{QUIET, Sides, content, is_quiet};
 use crate::state::journal::Record;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::{BATCH_BYTES, INLINE_MAX};
+use dfs_core::new_inode::Original;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{EntryContent, Inodes, RemoteState, SyncedAttrs};
 use dfs_paths::client::{Entry, NewFile};
@@ -89,7 +91,8 @@ impl Sides {
                     && self.direction.may_change(false)
                     && is_new(Some(meta.ino()), None)
                     && !has_original()
-                    && matches!(self.permissions.suspected_original(path, &meta), Ok(None)) =>
+                    && local_source(&location)
+                        .is_ok_and(|(source, _)| source.is_unrestricted()) =>
             {
                 self.permissions.report_local_omissions(path, &location);
                 plan.uploads.push((path.to_vec(), meta));
@@ -133,7 +136,8 @@ impl Sides {
             let Ok((attr, _)) = result else { continue };
             let entry = Entry { path, attr };
             let mut record = Record { stored: with_checksum(&entry, checksum)?, stamp };
-            if record.stored.state.kept == attrs && !entry.attr.has_xattrs {
+            let needs_limit = self.permissions.may_need_local_limit(&entry.path, &entry.attr);
+            if record.stored.state.kept == attrs && !entry.attr.has_xattrs && !needs_limit {
                 done.insert(entry.path.clone());
             }
             let mode = &mut record.stored.state.kept.mode;
@@ -172,7 +176,7 @@ impl Sides {
         });
         let written = writing.await?;
         self.guard.check_local()?;
-        let install = |(temp, path, record)| self.install_new(&temp, path, record);
+        let install = |(temp, entry, record)| self.install_new(&temp, entry, record);
         let records: Vec<_> = written.into_iter().filter_map(install).collect();
         // If the journal had the names first, a power loss would look like their deletion.
         if !planted(Fault::SyncDownloadUnflushed) {
@@ -183,17 +187,20 @@ impl Sides {
         Ok(self.journal.lock().set_all(records)?)
     }
 
-    fn write_new(&self, entry: Entry, data: &Bytes) -> Option<(TempFile, Path, Record)> {
+    fn write_new(&self, entry: Entry, data: &Bytes) -> Option<(TempFile, Entry, Record)> {
         let (temp, stored) =
             (self.downloader.temp_file(), with_checksum(&entry, content::checksum(data)).ok()?);
         let stamp = content::write_small(&temp.path, stored.state.kept, data).ok()?;
-        Some((temp, entry.path, Record { stored, stamp }))
+        Some((temp, entry, Record { stored, stamp }))
     }
 
-    fn install_new(&self, temp: &TempFile, path: Path, new: Record) -> Option<(Path, Record)> {
+    fn install_new(&self, temp: &TempFile, entry: Entry, new: Record) -> Option<(Path, Record)> {
+        let (source, path) = (self.permissions.source(Original::of(&entry.attr)).ok()?, entry.path);
         let location = self.root.locate(&path).ok()??;
-        dfs_paths::copy_access::prepare_for(&temp.path, &location.at()).ok()?;
+        dfs_paths::copy_access::prepare_for(&temp.path, &source, &location.at()).ok()?;
+        let mode = temp.path.metadata().ok()?.mode() & 0o777;
         rename_new(&temp.path, &location.at()).ok()?;
+        self.permissions.note_local_mode(&path, mode, new.stored.state.kept.mode).ok()?;
         // The rename changed the ctime. If anything else changed too, the file is read again.
         let placed = location.meta().ok().flatten().map(|meta| Stamp::of(&meta));
         let stamp = placed.filter(|placed| placed.is_same_content(&new.stamp)).unwrap_or(new.stamp);

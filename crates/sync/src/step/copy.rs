@@ -12,13 +12,24 @@ use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
 use dfs_core::time::Timestamp;
 use dfs_paths::client::{Announcement, Entry, Header, Retries};
+use dfs_paths::copy_source::CopySource;
 use dfs_paths::path::split;
 use dfs_paths::transfer::PIECES_AHEAD;
-use dfs_paths::xattrs;
+use dfs_paths::{copy_access, xattrs};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use tokio::sync::mpsc;
+
+/// Gives a download the extended attributes of the local file, until both sides have been compared.
+/// Returns whether there are any.
+fn keep_xattrs(old: &Location, new: &std::path::Path) -> std::io::Result<bool> {
+    let xattrs = xattrs::read(&old.at())?;
+    if !xattrs.is_empty() {
+        xattrs::write(new, &xattrs)?;
+    }
+    Ok(!xattrs.is_empty())
+}
 
 impl Sides {
     /// Downloads the server's entry, replacing the local entry `here`.
@@ -29,7 +40,13 @@ impl Sides {
         there: RemoteState,
         known: Option<&Record>,
     ) -> Result<Outcome, StepError> {
-        let expected = here.map(|here| (here.stamp, here.state.kept));
+        let before = known.map(|known| known.stored.state.kept);
+        let expected = here.as_ref().map(|here| here.stamp);
+        // The local mode, if it has a change that the server lacks.
+        let pending = |there: SyncedAttrs| {
+            let merged = |here: &LocalEntry| SyncedAttrs::merged(before, here.state.kept, there);
+            here.as_ref().filter(|here| merged(here).mode != there.mode).map(|here| here.mode)
+        };
         let Some(location) = self.root.locate(path)? else {
             self.create_local_ancestors(path).await?;
             return Err(StepError::Changed);
@@ -39,59 +56,59 @@ impl Sides {
             self.permissions.report_remote_acl(path)?;
         }
         let mut partial = self.downloader.temp_file_for(path, &there);
-        let stamp = expected.as_ref().map(|(stamp, _)| stamp);
-        let (RemoteState { state, version, ino }, has_xattrs) = match there.state.thing {
+        let (RemoteState { state, version, ino }, attr) = match there.state.thing {
             EntryContent::Directory => {
-                self.create_local_dir(path, &location, &there)?;
+                self.create_local_dir(path, &location, &there).await?;
                 return Ok(Outcome::Again { last: true });
             }
             EntryContent::Link(target) => {
                 std::os::unix::fs::symlink(OsStr::from_bytes(&target), &partial.path)?;
                 let state =
                     State { thing: EntryContent::Link(target), kept: SyncedAttrs::default() };
-                (RemoteState { state, version: 0, ino: there.ino }, false)
+                (RemoteState { state, version: 0, ino: there.ino }, None)
             }
             EntryContent::File { .. } => {
-                let (before, here) = (known.map(|known| known.stored.state.kept), &expected);
-                let kept = |there| match here {
-                    Some((_, here)) => SyncedAttrs::merged(before, *here, there).mode,
-                    None => there.mode,
-                };
-                Box::pin(self.downloader.receive(path, &mut partial, kept)).await?
+                let mode = |there| pending(there).unwrap_or(there.mode);
+                let received = Box::pin(self.downloader.receive(path, &mut partial, mode)).await?;
+                (received.0, Some(received.1))
             }
+        };
+        let is_pending = pending(state.kept).is_some();
+        let source = match attr.as_ref().filter(|_| !is_pending) {
+            Some(attr) => {
+                self.permissions.source(self.remote.client.permissions_of(attr).await?)?
+            }
+            None => CopySource::default(),
         };
         // The directory may have been moved out of the tree during the download.
         let location = self.root.locate(path)?.ok_or(StepError::Changed)?;
         self.guard.check_local()?;
         let is_file = matches!(state.thing, EntryContent::File { .. });
-        // Keep the local extended attributes until both sides have been compared.
-        let xattrs = match expected {
-            Some(_) if is_file => xattrs::read(&location.at())?,
-            _ => Vec::new(),
-        };
-        if !xattrs.is_empty() {
-            xattrs::write(&partial.path, &xattrs)?;
-        }
+        let has_local_xattrs =
+            is_file && expected.is_some() && keep_xattrs(&location, &partial.path)?;
+        copy_access::prepare_for(&partial.path, &source, &location.at())?;
         let new = partial.path.symlink_metadata()?;
         let (new, new_mode) = (Stamp::of(&new), new.mode() & 0o777);
-        self.replacer.install_file(&partial.path, &location, path, stamp)?;
+        self.replacer.install_file(&partial.path, &location, path, expected.as_ref())?;
         // The rename changed the ctime. If anything else changed too, the file is read again.
         let placed = location.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
         self.flush_name(location).await?;
-        let before = known.map(|known| known.stored.state.kept);
-        let mode = before.map_or(state.kept.mode, |before| before.mode);
         // A new local file has no extended attributes yet.
         let agreed = before.filter(|_| expected.is_some()).map_or(0, |before| before.xattrs);
-        let has_xattrs = has_xattrs || agreed != 0 || !xattrs.is_empty();
+        let has_xattrs = attr.is_some_and(|it| it.has_xattrs) || agreed != 0 || has_local_xattrs;
         if has_xattrs {
             stamp.ctime = Timestamp::default();
         }
-        let again = is_file && (mode != state.kept.mode || new_mode != mode || has_xattrs);
-        let state = State { kept: SyncedAttrs { mode, xattrs: agreed, ..state.kept }, ..state };
+        let mode = match is_pending {
+            true => self.journal.lock().skipped(path).mode,
+            false => Some(new_mode).filter(|mode| is_file && *mode != state.kept.mode),
+        };
+        let state = State { kept: SyncedAttrs { xattrs: agreed, ..state.kept }, ..state };
         let record = Record { stored: RemoteState { state, version, ino }, stamp };
-        self.journal.lock().set_skipped(path, Skipped::default())?;
+        self.journal.lock().set_skipped(path, Skipped { mode, mtime: None })?;
         self.journal.lock().set(path, Some(record))?;
+        let again = is_file && (is_pending || has_xattrs);
         Ok(if again { Outcome::Again { last: false } } else { Outcome::Synchronized })
     }
 
@@ -148,6 +165,7 @@ impl Sides {
         };
         match made {
             Ok(made) => {
+                let needs_limit = self.permissions.may_need_local_limit(path, &made.attr);
                 let made = remote_state(&made)?;
                 let mut agreed = made.state.kept;
                 if made.state.thing == EntryContent::Directory {
@@ -155,7 +173,7 @@ impl Sides {
                     agreed.mode = self.permissions.mode_to_record(path, here.mode, modes)?;
                 }
                 self.record_synchronized(path, &here, &made, agreed)?;
-                let is_done = made.state.kept == here.state.kept;
+                let is_done = made.state.kept == here.state.kept && !needs_limit;
                 Ok(if is_done { Outcome::Synchronized } else { Outcome::Again { last: true } })
             }
             Err(error) => self.create_failed(path, error).await,
@@ -177,8 +195,10 @@ impl Sides {
         let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
         let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
         let if_version = Some(version).filter(|_| !planted(Fault::SyncUploadUnconditional));
-        let creation =
-            is_new.then(|| self.permissions.creation(path, kept.mode, false)).transpose()?;
+        let creation = match is_new {
+            true => Some(self.permissions.creation(path, kept.mode, false).await?),
+            false => None,
+        };
         let mode = creation.as_ref().map_or(kept.mode, Creation::initial_mode);
         let header = Header { size, mode, mtime: kept.mtime, if_version, empty };
         let (mut here, checksum, sent) = Box::pin(self.send(path, here, header)).await?;
@@ -213,7 +233,8 @@ impl Sides {
             &made,
             SyncedAttrs { mode, xattrs, ..made.state.kept },
         )?;
-        match mode == kept.mode && made.state.kept == kept && !has_xattrs {
+        let needs_limit = self.permissions.may_need_local_limit(path, &entry.attr);
+        match mode == kept.mode && made.state.kept == kept && !has_xattrs && !needs_limit {
             true => Ok(Outcome::Synchronized),
             false => Ok(Outcome::Again { last: false }),
         }
@@ -304,25 +325,28 @@ impl Sides {
                 None => {}
             }
             let there = self.permissions.read_remote(above).await?.ok_or(StepError::Changed)?;
-            self.create_local_dir(above, &location, &there)?;
+            self.create_local_dir(above, &location, &there).await?;
         }
         Ok(())
     }
 
     /// Creates a local directory that its owner can fill, and records it immediately, because a
     /// user may rename it at any time. It gets the server's mode once it is filled.
-    fn create_local_dir(
+    async fn create_local_dir(
         &self,
         path: &[u8],
         location: &Location,
         there: &RemoteState,
     ) -> Result<(), StepError> {
+        let source = self.permissions.remote_source(path, there).await?;
         std::fs::create_dir(location.at())?;
         let kept =
             SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
         let state = State { thing: EntryContent::Directory, kept };
         let stored = RemoteState { state, ..*there };
-        dfs_paths::copy_access::set_copied_mode(&location.at(), kept.mode)?;
+        let mode = kept.mode & source.permitted_locally(&location.at())?;
+        copy_access::set_copied_mode(&location.at(), mode)?;
+        self.permissions.note_local_mode(path, mode, kept.mode)?;
         location.open()?.sync_all()?;
         location.sync()?;
         Ok(self.journal.lock().set(path, Some(Record { stored, stamp: Stamp::default() }))?)

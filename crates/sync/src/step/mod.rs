@@ -1,5 +1,6 @@
 //! Synchronizes one path: examines both sides, decides on a step, and executes it.
 
+mod attributes;
 mod batch;
 mod copy;
 mod examine;
@@ -16,8 +17,7 @@ use dfs_core::sync::{
 };
 use dfs_core::time::Timestamp;
 use dfs_paths::client::{Entry, Filter};
-use dfs_paths::path::{TreePath, join};
-use dfs_paths::xattrs::{self, Xattrs};
+use dfs_paths::path::join;
 use examine::Examination;
 use std::time::Duration;
 
@@ -208,7 +208,7 @@ async fn act(
             Ok(sides.journal.lock().set(path, None).map(|()| Outcome::Synchronized)?)
         }
         (Step::Keep(kept), Some(local), Some(remote)) => {
-            sides.sync_attrs(path, local, remote, record.as_ref(), kept).await
+            attributes::sync_attrs(sides, path, local, remote, record.as_ref(), kept).await
         }
         (Step::Fetch, local, Some(remote)) => {
             sides.fetch(path, local, remote, record.as_ref()).await
@@ -253,7 +253,9 @@ impl Sides {
         let record = Record { stored, stamp: Stamp { ctime, ..here.stamp } };
         let mut journal = self.journal.lock();
         let Skipped { mode, mtime } = journal.skipped(path);
-        let mode = mode.filter(|mode| *mode == here.mode);
+        // While a change of the mode is pending, it is still measured against the skipped one.
+        let is_settled = here.state.kept.mode == kept.mode;
+        let mode = if is_settled { Some(here.mode).filter(|it| *it != kept.mode) } else { mode };
         let mtime = mtime.filter(|mtime| *mtime == here.stamp.mtime);
         journal.set_skipped(path, Skipped { mode, mtime })?;
         Ok(journal.set(path, Some(record))?)
@@ -271,70 +273,6 @@ impl Sides {
             false => {
                 Err(StepError::Refused(Refusal::Rule("no permission to list it on the server")))
             }
-        }
-    }
-
-    /// Gives both sides the same attributes. Their data is already equal.
-    async fn sync_attrs(
-        &self,
-        path: &[u8],
-        here: LocalEntry,
-        there: RemoteState,
-        known: Option<&Record>,
-        kept: SyncedAttrs,
-    ) -> Result<Outcome, StepError> {
-        // Record the state first, so that an interrupted step leads to the same decision again.
-        let before = known.map_or(here.state.kept, |known| known.stored.state.kept);
-        self.record_synchronized(path, &here, &there, before)?;
-        let place = self.remote.place(path);
-        let xattrs = self.xattrs_to_copy(&place, &here, &there, kept).await?;
-        let mut has = there.state.kept;
-        if has.xattrs != kept.xattrs {
-            // The owner may have removed their own write permission.
-            let writable = SyncedAttrs { mode: has.mode | 0o200, ..has };
-            if self.permissions.change_remote(path, &there, (has, writable)).await? {
-                has = writable;
-            }
-            self.remote.client.user_xattrs(&place, xattrs.as_deref()).await?;
-        }
-        if !self.permissions.change_remote(path, &there, (has, kept)).await? {
-            let agreed = self.permissions.skip_attrs(path, &here, (before, kept, has))?;
-            self.record_synchronized(path, &here, &there, agreed)?;
-            return Ok(Outcome::Again { last: true });
-        }
-        let (mut stamp, mut mode) = (here.stamp, here.mode);
-        if here.state.kept != kept {
-            let xattrs = xattrs.filter(|_| here.state.kept.xattrs != kept.xattrs);
-            if !here.location.set_attrs(kept, xattrs.as_ref(), &here.stamp)? {
-                return Err(StepError::Changed);
-            }
-            // The new mtime would hide a concurrent write. Clear the ctime so that the file is read
-            // again.
-            let ctime = Timestamp::default();
-            (stamp, mode) = (Stamp { ctime, mtime: kept.mtime, ..here.stamp }, kept.mode);
-        }
-        self.record_synchronized(path, &LocalEntry { stamp, mode, ..here }, &there, kept)?;
-        Ok(Outcome::Again { last: true })
-    }
-
-    /// The extended attributes to copy to the other side. Fails with `Changed` if they changed.
-    async fn xattrs_to_copy(
-        &self,
-        place: &TreePath,
-        here: &LocalEntry,
-        there: &RemoteState,
-        kept: SyncedAttrs,
-    ) -> Result<Option<Xattrs>, StepError> {
-        let found =
-            match (here.state.kept.xattrs == kept.xattrs, there.state.kept.xattrs == kept.xattrs) {
-                (true, true) => return Ok(None),
-                (true, false) => xattrs::read(&here.location.at())?,
-                _ => self.remote.client.user_xattrs(place, None).await?,
-            };
-        if xattrs::checksum(&found) == kept.xattrs {
-            Ok(Some(found))
-        } else {
-            Err(StepError::Changed)
         }
     }
 
@@ -388,7 +326,6 @@ impl Sides {
         }
         self.remote.client.remove(&self.remote.place(path), &there).await?;
         self.log.event(path, "deleted on the server");
-        self.permissions.note_deletion(path);
         self.journal.lock().set(path, None)?;
         Ok(Outcome::Again { last: false })
     }

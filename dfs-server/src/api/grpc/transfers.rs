@@ -5,8 +5,8 @@ use super::{Answer, NOBODY, Services, log_refusal};
 use crate::paths::{self, Piece, StoreOptions};
 use dfs_core::attr::Attr;
 use dfs_core::limits::BATCH_FILES;
-use dfs_core::{Code, FsError, Result};
-use dfs_proto::blocks;
+use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::blocks::{self, Digest};
 use dfs_proto::call::Reply;
 use dfs_proto::convert::{attr_to, time_from};
 use dfs_proto::v1::transfers_server::Transfers;
@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 type DigestsItem = Result<DigestsRep, Status>;
+type FileDigestsItem = Result<FileDigestsRep, Status>;
 
 /// Messages that may wait for the network.
 const QUEUE: usize = 16;
@@ -37,6 +38,17 @@ fn check_count(files: usize) -> Result<()> {
     }
 }
 
+fn block_bytes(file: &Attr) -> Result<u64> {
+    let too_large = || FsError::new(Code::NotSupported, "the file has too many blocks");
+    blocks::block_bytes(file.size).ok_or_else(too_large)
+}
+
+async fn send_ready(ready: &mut Vec<Digest>, to: &mpsc::Sender<FileDigestsItem>) -> Result<()> {
+    let digests = std::mem::take(ready).into_flattened().into();
+    let sent = to.send(Ok(FileDigestsRep { fail: None, digests })).await;
+    sent.map_err(|_| FsError::new(Code::Unavailable, "the client has disconnected"))
+}
+
 fn files_rep(verb: &'static str, files: Vec<Result<(Attr, Vec<u8>)>>) -> FilesRep {
     let result = |file: Result<(Attr, Vec<u8>)>| match file {
         Ok((attr, data)) => {
@@ -55,8 +67,7 @@ impl Services {
     async fn send_digests(&self, req: DigestsReq, to: &mpsc::Sender<DigestsItem>) -> Result<()> {
         let (user, place) = (self.user(req.user), place_from(req.place)?);
         let version = self.paths.hold_version(&user, &place).await?;
-        let too_large = || FsError::new(Code::NotSupported, "the file has too many blocks");
-        let block_bytes = blocks::block_bytes(version.attr().size).ok_or_else(too_large)?;
+        let block_bytes = block_bytes(version.attr())?;
         let node = Some(node(&place.path(), &Some(version.attr().clone())));
         let mut next = Some(DigestsRep { node, block_bytes, ..DigestsRep::default() });
         let mut digests = self.paths.digests(&version, block_bytes);
@@ -68,6 +79,47 @@ impl Services {
             next = page.map(|digests| DigestsRep { digests, ..DigestsRep::default() });
         }
         Ok(())
+    }
+
+    async fn send_file_digests(
+        &self,
+        req: FileDigestsReq,
+        to: &mpsc::Sender<FileDigestsItem>,
+    ) -> Result<()> {
+        check_count(req.file_ids.len())?;
+        let (user, mut ready) = (self.user(req.user), Vec::new());
+        for id in req.file_ids {
+            let digest = async {
+                let version = self.paths.hold_version(&user, &paths::Place::File(Ino(id))).await?;
+                if req.of_layout {
+                    return Ok(version.layout_digest());
+                }
+                let mut pages = self.paths.digests(&version, block_bytes(version.attr())?);
+                let mut all = Vec::new();
+                while let Some(page) = pages.next_page().await? {
+                    if !all.is_empty() {
+                        send_ready(&mut ready, to).await?;
+                    }
+                    all.extend(page);
+                }
+                Ok::<_, FsError>(blocks::file_digest(&all))
+            };
+            match Box::pin(digest).await {
+                Ok(digest) => ready.push(digest),
+                Err(error) if matches!(error.code, Code::Grace(_) | Code::Retry(_)) => {
+                    return Err(error);
+                }
+                Err(error) => {
+                    log_refusal("transfers.file_digests", 0, &error);
+                    ready.push(blocks::UNREADABLE);
+                }
+            }
+            if to.is_closed() {
+                return Ok(());
+            }
+            tokio::task::consume_budget().await;
+        }
+        send_ready(&mut ready, to).await
     }
 
     async fn fetch_batch(&self, req: FetchFilesReq) -> Result<FilesRep> {
@@ -112,6 +164,22 @@ impl Transfers for Services {
                 log_refusal("transfers.digests", 0, &error);
                 // The client may have disconnected.
                 let _ = to.send(Ok(DigestsRep::refuse(&error))).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(replies)))
+    }
+
+    type FileDigestsStream = ReceiverStream<FileDigestsItem>;
+
+    async fn file_digests(&self, req: Request<FileDigestsReq>) -> Answer<Self::FileDigestsStream> {
+        self.metrics.rpc("transfers.file_digests");
+        let (req, services, (to, replies)) = (req.into_inner(), self.clone(), mpsc::channel(QUEUE));
+        // Ends after the last digest or when the client disconnects.
+        dfs_threads::spawn(async move {
+            if let Err(error) = Box::pin(services.send_file_digests(req, &to)).await {
+                log_refusal("transfers.file_digests", 0, &error);
+                // The client may have disconnected.
+                let _ = to.send(Ok(FileDigestsRep::refuse(&error))).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(replies)))

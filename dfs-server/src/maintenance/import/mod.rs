@@ -1,21 +1,22 @@
 //! `--import`: copies a local directory into the file system before the server starts serving.
 //!
 //! Each file is stored with its data and attributes in one change, so a killed import leaves no
-//! partial file and the next start resumes with the missing ones. Directory attributes are set
-//! last, because creating entries changes their times.
+//! partial file and the next start resumes with the missing and changed ones. Directory attributes
+//! are set last, because creating entries changes their times.
 
 mod record;
 mod source;
 
 use crate::nameserver::NameServer;
 use crate::nameserver::session::ephemeral::EphemeralSession;
-use crate::paths::{Filter, Paths, Place, StoreOptions, User};
+use crate::paths::{Filter, Paths, Piece, Place, Source, StoreOptions, User};
 use crate::storage::datadir::DataDir;
 use crate::storage::metadata::MetaStore;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind, SetTime};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::blocks;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use record::ImportRecord;
 use source::{Content, Item, attributes, failed};
@@ -115,8 +116,8 @@ impl ImportEntry {
         (meta.is_file() || meta.is_symlink()) && meta.nlink() > 1
     }
 
-    /// Whether the file or link is already imported, ignoring extended attributes.
-    fn is_imported(&self) -> bool {
+    /// Whether the existing file or link has the size and the basic attributes of its source.
+    fn has_attributes(&self) -> bool {
         let Some(there) = &self.there else { return false };
         let (meta, set) = (&self.item.meta, attributes(&self.item.meta));
         let kind = if meta.is_symlink() { Kind::Symlink } else { Kind::File };
@@ -216,12 +217,16 @@ impl Import {
                     self.paths.make_dir(&self.user, &place, 0o700, false).await?;
                 }
             } else if kind.is_symlink() {
-                if entry.there.is_none() {
-                    let target = entry.from.read_link().map_err(|e| failed(&entry.from, &e))?;
-                    let target = target.as_os_str().as_bytes().to_vec();
+                let target = entry.from.read_link().map_err(|e| failed(&entry.from, &e))?;
+                let target = target.as_os_str().as_bytes().to_vec();
+                let is_new = entry.there.as_ref().is_none_or(|there| there.link_target != target);
+                if is_new {
+                    if entry.there.is_some() {
+                        self.paths.remove(&self.user, &place, false).await?;
+                    }
                     self.paths.make_link(&self.user, &place, target).await?;
                 }
-                if !entry.is_imported() {
+                if is_new || !entry.has_attributes() {
                     let set = attributes(&entry.item.meta);
                     self.paths.set(&self.user, &place, set).await?;
                 }
@@ -235,8 +240,27 @@ impl Import {
         taken.await.map_err(|error| with_path(&entry.from, error))
     }
 
+    /// Whether the file of an earlier run has the present data of its source.
+    async fn has_data(&self, entry: &ImportEntry, place: &Place) -> Result<bool> {
+        let version = self.paths.hold_version(&self.user, place).await?;
+        let Some(block) = blocks::block_bytes(version.attr().size) else { return Ok(false) };
+        let (mut pages, mut stored) = (self.paths.digests(&version, block), Vec::new());
+        while let Some(page) = pages.next_page().await? {
+            stored.extend(page);
+        }
+        let mut content = Content::new(self.paths.server().clone(), entry.from.clone());
+        let mut hasher = blocks::Hasher::new(block);
+        while let Some(piece) = content.next().await? {
+            match piece {
+                Piece::Data(data, _) => hasher.add(&data),
+                Piece::Hole(len) => hasher.add_zeros(len),
+            }
+        }
+        Ok(hasher.finish() == stored)
+    }
+
     async fn store(&self, entry: &ImportEntry, place: &Place) -> Result<()> {
-        if !entry.is_imported() {
+        if !(entry.has_attributes() && Box::pin(self.has_data(entry, place)).await?) {
             let (server, meta) = (self.paths.server().clone(), &entry.item.meta);
             let set = attributes(meta);
             let mtime = match set.mtime {

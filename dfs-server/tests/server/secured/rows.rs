@@ -284,6 +284,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         }
         "Transfers.Digests" => ask!(readers, DigestsReq { user, place: file }),
         // Each file has its own result; see `transfers.rs` for their permissions.
+        "Transfers.FileDigests" => ask!(no, FileDigestsReq { user }),
         "Transfers.FetchFiles" => ask!(no, FetchFilesReq { user }),
         "Transfers.StoreFiles" => ask!(no, StoreFilesReq { user }),
         // It needs the secret of an upload.

@@ -101,13 +101,6 @@ proptest! {
     }
 
     #[test]
-    fn mode_without_acl_permits_no_more(model in any_reference_acl(), who in any_caller(), want in 0..8u32) {
-        let acl = Acl::new(model.entries()).unwrap();
-        let is_permitted = permits(&who, &inode(acl.mode()), Some(&acl), want);
-        prop_assert!(is_permitted || !permits(&who, &inode(acl.mode_without()), None, want));
-    }
-
-    #[test]
     fn acl_encoding_round_trips(model in any_reference_acl()) {
         let acl = Acl::new(model.entries()).unwrap();
         prop_assert_eq!(Acl::decode(&acl.encode()).unwrap(), acl);

@@ -8,10 +8,11 @@ use super::node::NewNode;
 use super::{Context, Op, Outcome, Txn, Verdict, attributes, rules};
 use crate::nameserver::resolve;
 use crate::storage::metadata::{Inode, Read};
-use dfs_core::access::{Privilege, READ, WRITE};
-use dfs_core::attr::{Kind, SetAttr, SetTime};
+use dfs_core::access::{CopyGroup, Destination, Privilege, READ, WRITE, copy_mode};
+use dfs_core::attr::{Attr, Kind, SetAttr, SetTime};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
+use dfs_core::new_inode::Original;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -21,7 +22,7 @@ const COPIED: u32 = 0o777;
 /// The destination of a copy.
 #[derive(Clone, Debug)]
 pub enum CopyTo {
-    /// A new file of this name in this directory.
+    /// A new file of this name in this directory. It admits no user that the source excludes.
     New(Ino, Name),
     /// This file, with the permissions it has; the caller has checked the write grant on it.
     Old(Ino),
@@ -42,6 +43,15 @@ impl CopyFile {
         let changes = shared(view, src, Range::new(0, size), 0, unit)?;
         Ok(NewContent { min_size: 0, size, changes })
     }
+}
+
+/// The mode of a new copy in the directory `dir`.
+fn mode_of_copy(cx: &Context<'_>, view: &dyn Read, src: &Attr, dir: Ino) -> Result<u32> {
+    let source = Original { acl: resolve::acl(view, src)?, ..Original::of(src) };
+    let dir = resolve::attr(view, dir)?;
+    let dir = Original { default_acl: resolve::default_acl(view, &dir)?, ..Original::of(&dir) };
+    let destination = Destination::new_in(&dir, CopyGroup::Id(cx.who.gid), src.mode);
+    Ok(copy_mode(&source, &destination) & COPIED)
 }
 
 impl Op for CopyFile {
@@ -80,7 +90,8 @@ impl Op for CopyFile {
         let src = txn.inode(self.src)?;
         let (ino, made) = match &self.to {
             CopyTo::New(dir, name) => {
-                let node = NewNode::new(Kind::File, (src.attr.mode & COPIED).into());
+                let mode = mode_of_copy(cx, &txn.view(), &src.attr, *dir)?;
+                let node = NewNode::new(Kind::File, mode.into());
                 let made = node.make(cx, txn, *dir, name)?;
                 let missing = || FsError::new(Code::Io, "the copy was not created");
                 (made.object.as_ref().ok_or_else(missing)?.ino, made)

@@ -6,8 +6,11 @@ use crate::nameserver::op::Change;
 use crate::nameserver::resolve::{self, Place, Xattrs};
 use crate::storage::metadata::Read;
 use dfs_core::Result;
-use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, Credentials, Privilege, is_acl};
+use dfs_core::access::{
+    self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, Destination, Privilege, is_acl,
+};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr, SetTime};
+use dfs_core::new_inode::Original;
 
 /// The attributes to restore.
 pub(super) struct Attributes {
@@ -27,8 +30,7 @@ impl Attributes {
     pub fn of(trees: Trees<'_>, old: &Attr, live: Option<&Attr>) -> Result<Attributes> {
         let who = trees.cx.who;
         let mut wanted = settable_xattrs(who, &trees.old, old)?;
-        let has_acl = wanted.iter().any(|(name, _)| name == ACL_ACCESS);
-        let set = ownership(who, old, live, has_acl);
+        let set = ownership(who, old, live, resolve::acl(&trees.old, old)?);
         // The entry for the owning group would apply to another one.
         wanted.retain(|(name, _)| set.gid.is_some() || name != ACL_ACCESS);
         let present = match live {
@@ -89,7 +91,7 @@ fn settable_xattrs(who: &Credentials, view: &dyn Read, attr: &Attr) -> Result<Xa
 }
 
 /// The owner, group, mode and times for an inode that is `live`, or else new.
-fn ownership(who: &Credentials, old: &Attr, live: Option<&Attr>, has_acl: bool) -> SetAttr {
+fn ownership(who: &Credentials, old: &Attr, live: Option<&Attr>, acl: Option<Acl>) -> SetAttr {
     let now = live.cloned().unwrap_or(Attr { uid: who.uid, gid: who.gid, ..old.clone() });
     let uid = Some(old.uid).filter(|uid| access::may_set_owner(who, &now, *uid));
     let gid = Some(old.gid).filter(|gid| access::may_set_group(who, &now, *gid));
@@ -98,9 +100,8 @@ fn ownership(who: &Credentials, old: &Attr, live: Option<&Attr>, has_acl: bool) 
         mode &= !S_ISUID;
     }
     if gid.is_none() {
-        // Users move between the group and the others, and an ACL may have excluded any of them.
-        let common = if has_acl { 0 } else { mode & mode >> 3 & 0o007 };
-        mode = mode & !(S_ISGID | 0o077) | common << 3 | common;
+        let source = Original { mode, acl, ..Original::of(old) };
+        mode = access::copy_mode(&source, &Destination::UNKNOWN) & !S_ISGID;
     }
     let (atime, mtime) = (Some(SetTime::To(old.atime)), Some(SetTime::To(old.mtime)));
     let mode = (old.kind != Kind::Symlink).then_some(mode);

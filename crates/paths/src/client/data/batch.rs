@@ -1,17 +1,20 @@
 //! Calls that handle many small files in one round trip. An old server fails them with `TooOld`.
 
 use super::Transfers;
-use super::piece::check;
-use crate::client::connection::decode;
+use super::piece::{check, reply};
+use crate::client::connection::{body, decode};
 use crate::client::with_read_retries;
 use crate::path::TreePath;
 use bytes::Bytes;
 use dfs_core::attr::Attr;
 use dfs_core::sync::SyncedAttrs;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::blocks::{self, Digest};
 use dfs_proto::call::Reply;
 use dfs_proto::convert;
-use dfs_proto::v1::{FetchFilesReq, FileResult, FilesRep, SmallFile, StoreFilesReq};
+use dfs_proto::v1::{
+    FetchFilesReq, FileDigestsReq, FileResult, FilesRep, SmallFile, StoreFilesReq,
+};
 
 /// A small file to create on the server.
 pub struct NewFile {
@@ -37,6 +40,34 @@ impl Transfers {
         let files = files.await?;
         self.pacers.down.pace(files.iter().flatten().map(|(_, data)| data.len()).sum()).await;
         Ok(files)
+    }
+
+    /// One digest for each file, unless it cannot be read or the server computes none.
+    pub(crate) async fn file_digests(
+        &self,
+        files: &[Ino],
+        of_layout: bool,
+    ) -> Result<Vec<Option<Digest>>> {
+        if files.is_empty() {
+            return Ok(Vec::new());
+        }
+        let file_ids = files.iter().map(|ino| ino.0).collect();
+        let request = FileDigestsReq { user: self.connection.user(), file_ids, of_layout };
+        let digests = with_read_retries(|| async {
+            let mut replies = body(self.service().file_digests(request.clone()).await)?;
+            let mut all = Vec::new();
+            while all.len() < files.len() {
+                let page = reply(&mut replies).await?.digests;
+                let known = |digest: &Digest| Some(*digest).filter(|it| *it != blocks::UNREADABLE);
+                all.extend(blocks::decode(&page)?.iter().map(known));
+            }
+            all.truncate(files.len());
+            Ok(all)
+        });
+        match digests.await {
+            Err(error) if error.code == Code::TooOld => Ok(vec![None; files.len()]),
+            digests => digests,
+        }
     }
 
     /// Creates files whose paths do not exist.

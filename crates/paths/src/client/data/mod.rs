@@ -18,6 +18,7 @@ pub use direct::DirectStores;
 pub use local_file::{Pieces, local_digests};
 pub use patch::DELTA_MIN;
 pub use piece::{Piece, check};
+pub(crate) use task::Task;
 pub use upload::{Announcement, Header};
 
 use super::bandwidth::Pacers;

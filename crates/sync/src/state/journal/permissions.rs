@@ -53,6 +53,18 @@ pub struct Skipped {
     pub mtime: Option<Timestamp>,
 }
 
+/// The synchronized mode after the local mode `was`, which stood for `agreed`, has become `now`.
+/// A class keeps the permissions that `was` withheld, unless its read or write permission changed.
+fn changed_mode(agreed: u32, was: u32, now: u32) -> u32 {
+    if was & !agreed != 0 {
+        return if now == was { agreed } else { now };
+    }
+    let classes =
+        [0o700, 0o070, 0o007].into_iter().filter(|class| (was ^ now) & class & 0o666 == 0);
+    let not_executable = if was & !now & 0o100 == 0 { 0 } else { 0o111 };
+    now | agreed & !was & classes.sum::<u32>() & !not_executable
+}
+
 pub(super) fn read_skipped(db: &Connection) -> rusqlite::Result<BTreeMap<Vec<u8>, Skipped>> {
     let entry = |row: &Row<'_>| {
         let time = row.get::<_, Option<i64>>(2)?.zip(row.get::<_, Option<u32>>(3)?);
@@ -88,7 +100,7 @@ impl Journal {
         let Some(record) = self.get(path) else { return local };
         let (skipped, agreed) = (self.skipped(path), record.stored.state.kept);
         SyncedAttrs {
-            mode: if skipped.mode == Some(local.mode) { agreed.mode } else { local.mode },
+            mode: skipped.mode.map_or(local.mode, |was| changed_mode(agreed.mode, was, local.mode)),
             mtime: if skipped.mtime == Some(local.mtime) { agreed.mtime } else { local.mtime },
             ..local
         }
@@ -229,11 +241,14 @@ impl Journal {
 
     /// Moves what is known about `from` to `to`. The original of a file also stays, because an
     /// editor that has renamed it to a backup writes the new version under the old name.
-    pub(super) fn move_permissions(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
+    /// Returns the skipped attributes that stay with that original.
+    pub(super) fn move_permissions(&mut self, from: &[u8], to: &[u8]) -> Result<Skipped> {
         self.set_skipped(to, self.skipped(from))?;
         let original = self.original(from)?;
         self.set_original(to, original.as_ref())?;
-        self.set_original(from, original.filter(|it| !it.is_directory).as_ref())
+        let stays = original.filter(|it| !it.is_directory);
+        self.set_original(from, stays.as_ref())?;
+        Ok(Skipped { mode: stays.and(self.skipped(from).mode), mtime: None })
     }
 
     /// Drops everything, because it may describe another file system.
@@ -243,5 +258,25 @@ impl Journal {
         self.run("DELETE FROM unfinished", params![])?;
         self.run("DELETE FROM departed", params![])?;
         self.run("DELETE FROM originals", params![])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_chmod_keeps_the_withheld_permissions_of_the_classes_that_it_leaves() {
+        for (agreed, was, now, expected) in [
+            (0o660, 0o600, 0o600, 0o660),
+            (0o660, 0o600, 0o700, 0o760),
+            (0o660, 0o600, 0o640, 0o640),
+            (0o770, 0o700, 0o600, 0o660),
+            (0o664, 0o644, 0o600, 0o600),
+            (0o600, 0o644, 0o644, 0o600),
+            (0o600, 0o644, 0o640, 0o640),
+        ] {
+            assert_eq!(changed_mode(agreed, was, now), expected, "{agreed:o} {was:o} {now:o}");
+        }
     }
 }
