@@ -159,6 +159,10 @@ impl<'a> RunSetup<'a> {
             {
                 return Err(failure);
             }
+            sides
+                .permissions
+                .limit_local_top()
+                .map_err(|error| error.into_failure(&self.remote))?;
             let undone = sides.conflicts.undo_legacy_removals().await;
             undone.map_err(|error| error.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.

@@ -150,3 +150,22 @@ fn rules_of_one_machine_stay_there_and_add_to_the_shared_ones() {
     b.once();
     assert_eq!(b.read("videos/large"), "data");
 }
+
+#[test]
+fn regression_download_of_a_private_directory_closes_the_local_one() {
+    use std::os::unix::fs::PermissionsExt;
+    let world = World::new();
+    for (name, remote, direction, expected) in [
+        ("private", "700", "both", 0o700),
+        ("public", "755", "both", 0o755),
+        ("source", "700", "upload", 0o755),
+    ] {
+        let dir = Dir::new(&world, name);
+        fs::set_permissions(dir.at(""), PermissionsExt::from_mode(0o755)).unwrap();
+        world.ok(&format!("mkdir /{name}"));
+        world.ok(&format!("chmod {remote} /{name}"));
+        let output = dir.sync(&format!("--once --remote /{name} --direction {direction}"));
+        assert_eq!(output.code, 0, "{output:?}");
+        assert_eq!(dir.at("").metadata().unwrap().permissions().mode() & 0o777, expected, "{name}");
+    }
+}

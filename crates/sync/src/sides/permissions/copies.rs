@@ -13,14 +13,17 @@ use dfs_core::new_inode::Original;
 use dfs_core::sync::{RemoteState, Step, SyncedAttrs};
 use dfs_core::time::Timestamp;
 use dfs_paths::copy_source::{CopySource, local_permissions};
+use dfs_paths::failure::Failure;
 use dfs_paths::local;
 use dfs_paths::path::split;
 use std::fs::Metadata;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 /// Read permission for the group and for others.
 const READ_BY_OTHERS: u32 = 0o044;
+const GROUP_SEARCH: u32 = 0o010;
+const OTHERS_SEARCH: u32 = 0o001;
 
 /// The limits that a local entry sets for its copy on the server, and its mode.
 pub fn local_source(location: &Location) -> Result<(CopySource, u32), StepError> {
@@ -87,6 +90,34 @@ impl Permissions {
         let kept = SyncedAttrs { mode, mtime: here.stamp.mtime, ..here.state.kept };
         here.location.set_attrs(kept, None, &here.stamp)?;
         Ok(true)
+    }
+
+    /// Closes the local top directory to the users that the remote one excludes, because its files
+    /// may rely on that. Only the directory's owner can, so a failure is a warning.
+    pub fn limit_local_top(&self) -> Result<(), StepError> {
+        let original = self.journal.lock().original(b"")?;
+        let Some(original) = original.filter(|_| self.direction.may_change(true)) else {
+            return Ok(());
+        };
+        let (top, remote_mode) = (self.root.at(".".as_ref()), original.mode);
+        let permitted = remote_mode & self.source(original)?.permitted_locally(&top)?;
+        let withheld = match (permitted & GROUP_SEARCH, permitted & OTHERS_SEARCH) {
+            (0, _) => 0o077,
+            (_, 0) => 0o007,
+            _ => 0,
+        };
+        let mode = top.metadata()?.mode() & 0o7777;
+        if mode & withheld & (GROUP_SEARCH | OTHERS_SEARCH) == 0 {
+            return Ok(());
+        }
+        match std::fs::set_permissions(&top, PermissionsExt::from_mode(mode & !withheld)) {
+            Ok(()) => self.log.event(b".", "closed to the users that the server excludes"),
+            Err(error) => {
+                let subject = "the local directory is more open than the remote one";
+                self.log.warn(&Failure::of_system(subject, &error));
+            }
+        }
+        Ok(())
     }
 
     /// Sets the mode of the server's entry, if `step` would otherwise admit users that the local
