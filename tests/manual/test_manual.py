@@ -63,7 +63,8 @@ def users_are_kept_apart(server: Machine) -> None:
             assert status != 0, command
             assert "secret" not in output, command
             assert "Usage:" not in output, command
-        user.type("test $(grep -rahos 'secret-[0-9]*' ~ /srv/dfs /var/cache/dfs | sort -u) = secret-$UID")
+        found = "$(grep -rahos 'secret-[0-9]*' ~ /srv/dfs /var/cache/dfs | sort -u)"
+        user.type(f'test "{found}" = secret-$UID')
     server.type("umount /mnt/dfs")
 
 
