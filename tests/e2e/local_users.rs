@@ -1,5 +1,8 @@
 //! Default authentication, and the users of the server's machine, who need no login.
 
+use dfs_client::config::Address;
+use dfs_client::transport::probe;
+use dfs_tests::process::Process;
 use dfs_tests::relay::Relay;
 use dfs_tests::secured::administer;
 use dfs_tests::server::{Server, free_address};
@@ -32,7 +35,7 @@ fn sh(w: &World, address: &str, script: &str) -> String {
 /// A default server with the private file `/diary` of the user 1.
 fn server_with_diary(w: &World) -> Server {
     let server = w.server_builder().arg("--root-mode=1777").start();
-    sh(w, &server.source(), "echo secret | as 1 dfs put - /diary; as 1 dfs chmod 600 /diary");
+    sh(w, &server.source(), "echo secret >diary; as 1 dfs put diary /; as 1 dfs chmod 600 /diary");
     server
 }
 
@@ -77,21 +80,23 @@ fn announcement_of_a_user_who_does_not_listen_on_the_port_is_ignored() {
 }
 
 #[test]
-fn revoked_user_loses_open_connections_and_returns_only_with_a_login() {
+fn revoked_user_loses_a_running_mount_and_returns_only_with_a_login() {
     world::run(LIMIT, |w| {
         let server = server_with_diary(w);
-        let script = "
-            mkfifo input; as 1 dfs put - /late <input & exec 3>input
-            head -c 5000000 /dev/zero >&3
-            dfs-server revoke --user daemon --data data
-            exec 3>&-; if wait $!; then exit 1; fi
-            fails 'user 1 was revoked' as 1 dfs cat /diary
-            as 2 dfs ls /";
-        assert_eq!(sh(w, &server.source(), script), "diary\n");
-        let line = administer(server.data(), "invite laptop --as daemon");
-        let login =
-            format!("install -d -o 1 home1; as 1 dfs login {line} >out; as 1 dfs cat /diary");
-        assert_eq!(sh(w, &server.source(), &login), "secret\n");
+        let mount = w.mount_builder(&server, "a").by_user().without_login().start();
+        // Root acts as the mount's user too.
+        assert!(std::fs::read(mount.at("diary")).is_err());
+        shell::script(LIMIT, mount.path(), "echo own >own; sync own");
+        administer(server.data(), "revoke --user nobody");
+        assert!(
+            !shell::try_script(LIMIT, mount.path(), "echo new >new; sync new").status.success()
+        );
+        sh(w, &server.source(), "fails 'was revoked' as 65534 dfs cat /own; as 2 dfs cat /own");
+        let line = administer(server.data(), "invite laptop --as nobody");
+        let login = format!(
+            "install -d -o 65534 home65534; as 65534 dfs login {line} >out; as 65534 dfs cat /own"
+        );
+        assert_eq!(sh(w, &server.source(), &login), "own\n");
     });
 }
 
@@ -119,5 +124,32 @@ fn file_system_without_authentication_starts_only_after_a_choice() {
             assert_eq!(sh(w, &server.source(), "dfs ls /"), "kept\n");
             server.stop();
         }
+    });
+}
+
+#[test]
+fn regression_running_client_refuses_another_user_at_the_address_of_its_server() {
+    world::run(LIMIT, |w| {
+        let server = server_with_diary(w);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let address = Address::Tcp(server.source());
+        let connect = || runtime.block_on(Box::pin(probe(&address))).map_err(|it| it.to_string());
+        connect().unwrap();
+        server.kill();
+        for (id, flags) in [(2, ""), (3, "--no-authentication")] {
+            let start = format!(
+                "install -d -o {id} home{id}
+                 setpriv --reuid {id} --regid {id} --clear-groups dfs-server {flags} \\
+                     --data home{id}/data --listen $DFS_SERVER >out 2>&1 & echo $!"
+            );
+            let pid = sh(w, &server.source(), &start).trim().parse().unwrap();
+            let other = Process::running(pid).unwrap();
+            w.left().process(other);
+            sh(w, &server.source(), "DFS_SERVER_WAIT=60 dfs ls /");
+            assert!(connect().unwrap_err().contains("user 0 no longer listens"), "{flags}");
+            other.kill();
+        }
+        server.start();
+        connect().unwrap();
     });
 }

@@ -105,6 +105,12 @@ impl<'w> MountBuilder<'w> {
         self.env(&format!("HOME={}", home.display())).option("allow_other")
     }
 
+    /// Mounts as a user of the server's machine, also if that user is not root.
+    pub fn without_login(mut self) -> Self {
+        (self.local_server, self.spec.is_local) = (None, true);
+        self
+    }
+
     /// Runs the daemon in the network namespace of `host`.
     pub fn on(mut self, host: &Host) -> Self {
         self.spec.net = Some(host.net());

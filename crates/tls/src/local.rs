@@ -5,12 +5,14 @@
 //! a loopback connection would prove nothing: a proxy that runs as root forwards for anybody.
 
 use crate::{Identities, Identity, IdentityDir};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UnixStream};
@@ -22,6 +24,9 @@ const WAIT: Duration = Duration::from_secs(10);
 const ANNOUNCEMENT_MAX: u64 = 3 * 4096;
 /// The state of a listening socket in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
+
+/// The users of the local servers that this process has reached, by their addresses.
+static SERVER_USERS: Mutex<BTreeMap<SocketAddr, u32>> = Mutex::new(BTreeMap::new());
 
 /// A server with authentication on the caller's machine.
 #[derive(Debug, PartialEq)]
@@ -36,8 +41,23 @@ pub struct LocalServer {
 
 impl LocalServer {
     /// The server at the other end of `stream`, if it runs on this host and has authentication.
-    /// Fails if the server does not finish its announcement.
+    /// Fails if the server does not finish its announcement, or if it has taken the address of one
+    /// that this process has used. Any user can listen there while that server is down.
     pub async fn behind(stream: &TcpStream) -> io::Result<Option<LocalServer>> {
+        let (address, found) = (stream.peer_addr()?, LocalServer::announced(stream).await?);
+        let mut users = SERVER_USERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let uid = found.as_ref().map(|server| server.uid);
+        if let Some(&earlier) = users.get(&address)
+            && uid.is_none_or(|uid| uid != earlier && !is_privileged(uid))
+        {
+            let text = format!("the server of user {earlier} no longer listens at {address}");
+            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, text));
+        }
+        users.extend(uid.map(|uid| (address, uid)));
+        Ok(found)
+    }
+
+    async fn announced(stream: &TcpStream) -> io::Result<Option<LocalServer>> {
         let (server, own) = (stream.peer_addr()?, stream.local_addr()?);
         let ip = server.ip().to_canonical();
         if !ip.is_loopback() && server.ip() != own.ip() {
@@ -103,10 +123,15 @@ pub fn announcement(identity: &Path, socket: &str) -> Vec<u8> {
     [identity.as_os_str().as_bytes(), selected.as_os_str().as_bytes(), socket.as_bytes()].join(&0)
 }
 
+/// Whether this user can read the caller's files anyway.
+fn is_privileged(uid: u32) -> bool {
+    uid == 0 || uid == rustix::process::geteuid().as_raw()
+}
+
 /// Whether to accept an announcement from a process of `uid`. Any user can bind an abstract name,
 /// so one of another ordinary user counts only if that user also listens on the port.
 fn is_trusted(uid: u32, port: u16) -> bool {
-    if uid == 0 || uid == rustix::process::geteuid().as_raw() {
+    if is_privileged(uid) {
         return true;
     }
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
