@@ -237,7 +237,9 @@ fn deletes_on_a_full_disk(w: &World, disk: &Path, names: &Server, server: &Serve
     server.start();
     server.kill_and_restart();
     let before = objects(server);
-    fs::remove_file(a.at("deleted")).unwrap();
+    // Within its budget, the trash gives way only to a write.
+    let dfs = programs::ours("dfs");
+    shell::script(STEP, a.path(), &format!("rm deleted; sync .; {dfs:?} trash purge /deleted"));
     wait::until_true(STEP, "the space of the deleted file", || objects(server) < before);
     assert!(fs::read(w.mount(names, "b").at("kept")).unwrap() == content(1));
 }

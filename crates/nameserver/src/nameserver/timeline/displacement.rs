@@ -22,19 +22,25 @@ pub(super) struct Displacement<'a> {
 }
 
 impl Displacement<'_> {
-    /// Reduces history to `target`, but that of other users at most to `protected` bytes. Returns
-    /// whether it has deleted anything.
+    /// Reduces history to `target`: first that of other users, at most to `protected` bytes, and
+    /// then the claimant's. Returns whether it has deleted anything.
     pub async fn free(&self, target: i64, claimant: Claimant, protected: u64) -> Result<bool> {
         let (timeline, shortage) = (self.timeline, self.shortage);
         let Holdings { mut users, bytes: mut rest } =
             timeline.state.read(move |state| survey(state, shortage)).await?;
         let is_claimant = |holding: &Holding| claimant == Claimant::User(holding.uid);
-        users.sort_by_key(|holding| !is_claimant(holding));
+        users.sort_by_key(is_claimant);
+        rest =
+            rest.saturating_sub(users.iter().find(|it| is_claimant(it)).map_or(0, |it| it.bytes));
         let (is_alone, mut is_any) = (users.len() == 1, false);
         for holding in users {
-            let floor = if is_claimant(&holding) { target } else { self.target(rest, protected) };
-            // What this user cannot give up, such as an open file, does not count against the next.
-            rest = rest.saturating_sub(holding.bytes);
+            let mut floor = target;
+            if !is_claimant(&holding) {
+                floor = self.target(rest, protected);
+                // What this user cannot give up, such as an open file, does not count against the
+                // next.
+                rest = rest.saturating_sub(holding.bytes);
+            }
             is_any |= self.free_holding(holding, is_alone, target.max(floor)).await?;
         }
         if shortage == Shortage::Data {

@@ -316,8 +316,8 @@ impl Timeline {
         }
     }
 
-    /// Gives up about `bytes`: the claimant's history first, and then what exceeds the budget,
-    /// beginning with the user who has most. Returns whether anything was left.
+    /// Gives up about `bytes`: what exceeds the budget, beginning with the user who has most, and
+    /// then the claimant's history. Returns whether anything was left.
     pub(super) async fn free(
         &self,
         bytes: u64,
