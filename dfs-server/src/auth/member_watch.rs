@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The interval at which a wait checks that the path still leads to the watched directory.
+/// Without inotify: the interval at which a wait checks that the directory is still the same.
 const CHECK: Duration = Duration::from_secs(1);
 
 /// An inotify watch for added, changed and removed files. If inotify is unavailable, waits time
@@ -30,7 +30,9 @@ impl MemberWatch {
         let watching = watching.and_then(|inotify| {
             let changes =
                 AddWatchFlags::IN_MOVE | AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE;
-            inotify.add_watch(directory, changes).map(|_| inotify)
+            let replaced = AddWatchFlags::IN_MOVE_SELF | AddWatchFlags::IN_DELETE_SELF;
+            inotify.add_watch(directory.parent().unwrap_or(directory), replaced)?;
+            inotify.add_watch(directory, changes | replaced).map(|_| inotify)
         });
         if let Err(error) = &watching {
             tracing::warn!(%error, "cannot watch the member list; revocations will be delayed");
@@ -38,10 +40,11 @@ impl MemberWatch {
         MemberWatch { inotify: watching.ok(), directory: directory.into(), inode }
     }
 
-    /// Waits for the next change or until the directory is replaced, at most for `most`.
+    /// Waits for the next change or until the directory or its parent is replaced, at most for
+    /// `most`.
     pub fn wait(&self, mut most: Duration) {
         while !most.is_zero() && inode_of(&self.directory) == self.inode {
-            let step = most.min(CHECK);
+            let step = if self.inotify.is_some() { most } else { most.min(CHECK) };
             most -= step;
             // Errors and spurious wakeups are harmless: the caller rereads the files.
             let told = self.inotify.iter().map(|it| PollFd::new(it.as_fd(), PollFlags::POLLIN));
