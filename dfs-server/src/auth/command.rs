@@ -137,8 +137,9 @@ impl Command {
         failover::wait_for_single_server(&self.data, &directory);
         let (audit, by) = audit_of(&directory);
         let done = done.audited(&audit, &by)?;
+        let user = escape(done.user.as_bytes());
         Ok(match &done.revoked[..] {
-            [] => format!("{} has no machine, invitation or link\n", escape(done.user.as_bytes())),
+            [] => format!("revoked {user}, who has no machine, invitation or link\n"),
             names => names.iter().map(|name| format!("revoked {name}\n")).collect(),
         })
     }
@@ -252,7 +253,7 @@ impl Command {
     /// The security directory. Fails if authentication is not enabled.
     fn directory(&self) -> Result<PathBuf> {
         let (directory, data) = (self.data.join(datadir::SECURITY), self.data.display());
-        let text = match fs::metadata(&directory) {
+        let text = match fs::read_dir(&directory) {
             Ok(_) if enrollment::is_store(&directory) => {
                 format!("{data} belongs to a file store: use the data directory of a name server")
             }

@@ -27,7 +27,8 @@ use std::path::Path;
 
 /// Explains what happens to the members of metadata from an earlier time.
 pub(super) const SUSPENSION: &str = "members may have been revoked since, so the next start \
-    suspends them all; `dfs-server readmit` then lists and readmits them";
+    suspends them all; `dfs-server readmit` then lists and readmits them; for the users of this \
+    machine, repeat each later `dfs-server revoke --user`";
 
 /// The objects that a restore has left out, each with one of [`Health::FAULTS`].
 pub(super) type Faults = BTreeMap<ObjectName, &'static str>;
