@@ -135,7 +135,7 @@ fn regression_rolled_back_server_does_not_reuse_the_numbers_of_an_absent_mount()
 #[test]
 fn regression_working_directory_does_not_become_another_with_its_number() {
     world::run(LIMIT, |w| {
-        let server = w.server_builder().short_session().start();
+        let server = w.server_builder().short_session().without_authentication().start();
         sh(w, &server, "echo private > new; dfs mkdir /lost; dfs put new /lost/f");
         let relay = Relay::to(server.address());
         let builder = w.mount_builder(&server, "a").option("restart");

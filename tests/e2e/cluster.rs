@@ -185,6 +185,7 @@ fn cluster_stripes_a_file_at_the_configured_width() {
 #[test]
 fn cluster_grows_from_a_single_server() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let alone = w.server_builder().data(&w.dir().join("first")).arg("--no-history").start();
         write(&w.mount(&alone, "before"), "old", 1);
         alone.stop();

@@ -259,6 +259,7 @@ fn real_entry_named_snapshots_wins() {
 #[test]
 fn history_survives_a_crash_and_a_backup() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let (server, _a, b) = w.two_mounts_with_short_sessions();
         sh(w, &server, &format!("{PROJECT} dfs snapshot create / s; rm -r a/project; sync a/"));
         let open = fs::File::open(b.at(".snapshots/s/project/src/deep/large")).unwrap();

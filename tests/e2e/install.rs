@@ -350,7 +350,7 @@ fn regression_umount_by_a_user_reports_the_unsaved_files_of_a_dead_daemon() {
         install -d -o 42001 home home/0 home/1 home/2 home/3 /run/user/42001";
     world::run(LIMIT, |w| {
         let system = System::installed(w);
-        let server = w.server();
+        let server = w.server_builder().arg("--root-owner=42001:42001").start();
         shell::script(STEP, &system.open, SETUP);
         let user = "setpriv --reuid=42001 --regid=42001 --clear-groups \
             env -u XDG_RUNTIME_DIR -u XDG_CACHE_HOME HOME=/mnt/home";

@@ -247,6 +247,7 @@ fn regression_replacement_reserves_space_beside_its_old_version() {
 #[test]
 fn regression_only_the_oldest_trash_gives_way_to_the_store_of_a_single_server() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = on_small_disk(w);
         let fill = "
             head -c 50M /dev/urandom > old; head -c 10M old > new

@@ -49,7 +49,8 @@ struct SyncSetup<'w> {
 #[test]
 fn sync_converges_and_loses_nothing() {
     world::run(Duration::from_secs(200), |w| {
-        let server = w.server();
+        // The daemons connect through a proxy, and have no login.
+        let server = w.server_builder().without_authentication().start();
         let mount = w.mount(&server, "m");
         for work_dir in ["tree", "yard"] {
             std::fs::create_dir(mount.at(work_dir)).unwrap();

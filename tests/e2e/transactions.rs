@@ -56,7 +56,8 @@ fn require_overlayfs(w: &World) {
 /// Sets the mode of `/dev/fuse` in the test's own mount namespace. With 666, as udev sets it, a
 /// user other than root gets the FUSE overlay; with 600, overlayfs.
 fn set_fuse_mode(w: &World, mode: &str) {
-    let script = format!("mknod -m {mode} fuse c 10 229; mount --bind fuse /dev/fuse");
+    let script =
+        format!("test -e fuse || mknod -m {mode} fuse c 10 229; mount --bind fuse /dev/fuse");
     shell::script(STEP, &w.subdirectory(&format!("device-{mode}")), &script);
 }
 

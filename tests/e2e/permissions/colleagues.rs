@@ -189,7 +189,7 @@ fn regression_repeated_copies_keep_what_a_default_acl_has_decided() {
             mkdir -p up/d both; touch up/d/f put; cd both; touch 1 2 3 4 5 6; chmod 600 6; cd ..
             for run in 1 2; do
                 dfs sync up --remote /p/up --direction upload --once
-                dfs sync both --remote /p/both --once; dfs put put /p/put
+                dfs sync both --remote /p/both --once >/dev/null; dfs put put /p/put
             done
             stat -c %a up/d up/d/f both/1 both/6";
         assert_eq!(team.on_laptop("bob", script), "755\n644\n660\n600\n");

@@ -55,7 +55,7 @@ fn copies_within_a_project_stay_shared() {
             "{PROJECT}; setfacl -m d:u:carol:rwx,d:g::rwx,d:o::- .; mkdir d; echo old >d/f"
         );
         let team = Team::new(w, &seed);
-        let script = "dfs cp -r /p/d /p/cp; dfs get /p/d/f; echo new >f; dfs put f /p/d/f
+        let script = "dfs cp -r /p/d /p/cp; dfs get /p/d/f f; echo new >f; dfs put f /p/d/f
             dfs put f /p/put; mkdir p; dfs sync p --remote /p --once
             cp -p p/d/f p/synced; (umask 007; echo new >p/new); dfs sync p --once";
         team.on_laptop("bob", script);

@@ -19,6 +19,7 @@ use std::time::UNIX_EPOCH;
 #[test]
 fn permissions_of_squashed_root_apply_to_cached_data() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server();
         let mut a = w.mount(&server, "a");
         open_to_all(&[w.dir(), a.path()]);
@@ -75,6 +76,7 @@ fn permissions_of_squashed_root_apply_to_cached_data() {
 #[test]
 fn permissions_of_squashed_root_are_those_of_nobody() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server();
         let mut a = w.mount(&server, "a");
         open_to_all(&[w.dir(), a.path()]);
@@ -99,6 +101,7 @@ fn permissions_of_squashed_root_are_those_of_nobody() {
 #[test]
 fn regression_refusal_of_one_user_leaves_the_working_directories_of_others() {
     world::run(LIMIT, |w| {
+        w.disable_authentication();
         let server = w.server();
         let mut a = w.mount(&server, "a");
         open_to_all(&[w.dir(), a.path()]);
@@ -152,6 +155,7 @@ fn regression_root_of_an_invited_host_recovers_a_file_as_its_writer() {
 
 fn recovers_a_file_as_its_writer(is_secured: bool) {
     world::run(LIMIT, move |w| {
+        w.disable_authentication();
         let flag = if is_secured { "--secure" } else { "--root-squash" };
         let builder = w.server_builder().short_session().arg(flag);
         let server = builder.arg(format!("--root-owner={ALICE}:{STAFF}")).start();

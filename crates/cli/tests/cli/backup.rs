@@ -180,6 +180,7 @@ fn backups_and_data_directories_are_not_confused() {
     // A server can run directly on a backup, which then stops being a backup.
     let other = World::without_server();
     std::fs::rename(world.base_dir.join("bk"), other.base_dir.join("data")).unwrap();
+    administer(&other.base_dir, "secure");
     let other = other.served();
     assert_eq!(other.ok("ls /"), "a\n");
     other.ok("mkdir b");

@@ -65,9 +65,9 @@ fn regression_descriptors_are_read_and_written_not_copied_as_links() {
         echo piped | dfs put /dev/stdin /f
         echo third | dfs put /dev/fd/3 /new 3<&0 </dev/null
         printf 'skipped\\nrest\\n' > two; { read -r _; dfs put /dev/stdin /rest; } < two
-        echo first > log; dfs get /f /dev/stdout >> log
+        echo first > out; dfs get /f /dev/stdout >> out
         dfs put /proc/version /version; dfs cat /version | cmp - /proc/version
-        dfs cat /f /new /rest; cat log";
+        dfs cat /f /new /rest; cat out";
     assert_eq!(script(&world, text), "piped\nthird\nrest\nfirst\npiped\n");
     let modes = ["f", "new", "rest"].map(|name| mode(&world, name));
     assert_eq!(modes, ["-rw-r-----", "-rw-------", "-rw-------"]);
