@@ -56,6 +56,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "lru",
         &[
+            "crates/nameserver/src/nameserver/committer/link_renames.rs",
+            "crates/nameserver/src/nameserver/state/writers.rs",
             "crates/client/src/content/tokens/mapped.rs",
             "crates/client/src/cache/mod.rs",
             "crates/client/src/cache/read_ahead.rs",

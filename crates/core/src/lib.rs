@@ -15,6 +15,7 @@ pub mod checksum;
 pub mod code;
 pub mod collect;
 mod compat;
+pub mod copy;
 pub mod data_dir;
 pub(crate) mod deadlines;
 pub mod dir_mode;

@@ -3,11 +3,12 @@
 //! A copy is written under a temporary name, perhaps in another directory. It must get the same
 //! group and ACL as a file that was written in place.
 
+use crate::acl::{read_acl, warn_of_removed_permissions};
 use crate::copy_source::CopySource;
 use crate::{local, text};
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{S_ISGID, S_ISVTX};
-use rustix::fs::{Gid, XattrFlags, getxattr, lgetxattr, removexattr, setxattr};
+use rustix::fs::{Gid, XattrFlags, lgetxattr, removexattr, setxattr};
 use rustix::io::Errno;
 use std::fmt::Display;
 use std::fs::{Metadata, Permissions};
@@ -15,23 +16,11 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// The longest ACL that the kernel passes on, in bytes.
-const ACL_MAX: usize = 65_536;
-
 /// The ACL of a copy that gets the mode of its source; see [`Acl::with_copied_mode`]. Warns if an
 /// entry loses a permission.
 fn acl_with_mode(acl: &Acl, mode: u32, copy: impl Display) -> Vec<u8> {
     warn_of_removed_permissions(acl, mode, copy);
     acl.with_copied_mode(mode).encode()
-}
-
-/// Warns if an entry of `acl` loses a permission when a copy gets `mode`.
-pub(crate) fn warn_of_removed_permissions(acl: &Acl, mode: u32, copy: impl Display) {
-    let (copied, mut plain) = (acl.with_copied_mode(mode), acl.clone());
-    plain.set_mode(mode);
-    if copied != plain {
-        eprintln!("dfs: {copy}: removed the permissions from its ACL that the mask had disabled");
-    }
 }
 
 /// Whether a file has an ACL. Does not follow links.
@@ -133,15 +122,6 @@ fn regular_file(path: &Path) -> Option<Metadata> {
 /// The path for messages, without `/proc/self/fd`.
 fn shown(path: &Path) -> String {
     text::shown(&path.canonicalize().unwrap_or_else(|_| path.into())).to_string()
-}
-
-/// `None` if the file has no such ACL. Follows links.
-pub(crate) fn read_acl(file: &Path, name: &[u8]) -> io::Result<Option<Acl>> {
-    let mut value = vec![0; ACL_MAX];
-    match getxattr(file, name, &mut value[..]) {
-        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
-        len => Acl::decode(&value[..len?]).map(Some).map_err(io::Error::other),
-    }
 }
 
 fn write_acl(file: &Path, acl: &[u8]) -> io::Result<()> {

@@ -5,13 +5,14 @@
 //! therefore gets group permissions in that group only if its source has the usual readers there.
 //! Otherwise a local copy of the download could be uploaded to further users.
 
+use crate::acl::read_acl;
 use crate::client::Client;
-use crate::copy_access::read_acl;
 use crate::local;
 use crate::path::TreePath;
 use dfs_core::Code;
-use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl, CopyGroup, Destination, copy_mode};
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, Kind, MODE_MASK};
+use dfs_core::copy::{CopyGroup, Destination, copy_mode};
 use dfs_core::new_inode::Original;
 use std::fs::Metadata;
 use std::io;

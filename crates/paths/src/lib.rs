@@ -3,6 +3,7 @@
 //! [`client`] makes the calls, and [`transfer`] copies files and trees. Errors for the user are a
 //! [`failure::Failure`]. This library serves the `dfs` command and is not a stable interface.
 
+mod acl;
 pub mod address;
 pub mod client;
 pub mod copy_access;

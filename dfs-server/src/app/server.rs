@@ -35,7 +35,7 @@ use crate::api::http::{self, Encrypted, Http};
 use crate::app::cli::{Listen, Options, Role};
 use crate::auth::{
     Acceptor, Authentication, Authenticator, Security, check_directory, credentials, enrollment,
-    failover, requirement,
+    failover, listen_locally, requirement,
 };
 use crate::bucket::{Mirror, binding};
 use crate::clock::SystemClock;
@@ -367,7 +367,7 @@ async fn serve(
     // Last, so that everything else is up once a client is served.
     for port in ports.rpc {
         if let (Some(security), RpcPort::Tcp(port)) = (&security, &port)
-            && let Some(local) = security.listen_locally(tasks, port.address)
+            && let Some(local) = listen_locally(security, tasks, port.address)
         {
             workers.listen_announced(&mut listeners, local, &acceptor, &routes);
         }

@@ -4,8 +4,8 @@ use super::authority::{self, Kind};
 use super::host_users::HostUsers;
 use super::trust::RevocationList;
 use super::{
-    Audit, AuthenticatedMember, Authenticator, LocalUser, Member, Peer, Security, machine, now,
-    owner,
+    Audit, AuthenticatedMember, Authenticator, LocalUser, Member, Peer, Security, local, machine,
+    now, owner,
 };
 use crate::storage::disk;
 use crate::timers::timers;
@@ -154,7 +154,7 @@ impl Security {
         for peer in peers.iter().filter_map(Weak::upgrade) {
             let Some(was) = peer.admitted().filter(|was| was.name != owner::NAME) else { continue };
             let is = match LocalUser::of(was) {
-                Some(user) => self.admit_local(user),
+                Some(user) => local::admit(self, user),
                 None => self.members.get(&was.name).and_then(|is| self.admit(is, &was.pin)),
             };
             if is.as_ref().is_ok_and(|is| is == was) || peer.is_over() {
@@ -245,6 +245,6 @@ impl Authenticator for Security {
     }
 
     fn know_local(&self, user: LocalUser) -> Result<Arc<Peer>> {
-        Ok(self.connected(self.admit_local(user)?, false, None))
+        Ok(self.connected(local::admit(self, user)?, false, None))
     }
 }

@@ -48,43 +48,45 @@ impl LocalUser {
     }
 }
 
-impl Security {
-    /// The permissions of an ordinary local user. Blocks on the user database. Fails with
-    /// `NotPermitted` if the user was revoked.
-    pub(super) fn admit_local(&self, local: LocalUser) -> Result<AuthenticatedMember> {
-        let (name, user) = (local.name(), local.uid.to_string());
-        require!(!self.members.is_user_revoked(&user)?, NotPermitted, "user {user} was revoked");
-        let without_account = |_| Credentials::new(local.uid, local.gid, Vec::new());
-        let speaker = TrustLevel::One(machine::user(&user).unwrap_or_else(without_account));
-        self.subtrees.prepare_checks();
-        let (rights, reach) = (Rights { user, ..Rights::default() }, AccessScope::default());
-        Ok(AuthenticatedMember { name, rights, pin: Pin([0; 32]), until: NEVER, speaker, reach })
-    }
+/// The permissions of an ordinary local user. Blocks on the user database. Fails with
+/// `NotPermitted` if the user was revoked.
+pub(super) fn admit(security: &Security, local: LocalUser) -> Result<AuthenticatedMember> {
+    let (name, user) = (local.name(), local.uid.to_string());
+    require!(
+        !security.members.is_user_revoked(&user)?,
+        NotPermitted,
+        "user {user} was revoked, and needs a login"
+    );
+    let without_account = |_| Credentials::new(local.uid, local.gid, Vec::new());
+    let speaker = TrustLevel::One(machine::user(&user).unwrap_or_else(without_account));
+    security.subtrees.prepare_checks();
+    let (rights, reach) = (Rights { user, ..Rights::default() }, AccessScope::default());
+    Ok(AuthenticatedMember { name, rights, pin: Pin([0; 32]), until: NEVER, speaker, reach })
+}
 
-    /// Opens a socket for the local clients of this TCP address, and announces it until `tasks`
-    /// end. Clients with a login do not depend on it, so a failure is only logged.
-    pub(crate) fn listen_locally(
-        &self,
-        tasks: &Tasks,
-        address: SocketAddr,
-    ) -> Option<UnixListener> {
-        owner::record_address(&self.directory, address);
-        let listen = || {
-            let failed = |e| disk::failed("open a Unix socket", &e);
-            let name = format!("dfs-server/calls/{}", hex::encode(&random::<16>()?));
-            let calls = UnixListener::bind(format!("\0{name}")).map_err(failed)?;
-            let identity = std::path::absolute(self.directory.join(owner::IDENTITY));
-            let announcement = dfs_tls::local::announcement(&identity.map_err(failed)?, &name);
-            let listener = UnixListener::bind(dfs_tls::local::socket_name(address));
-            tasks.spawn("local announcement", announce(listener.map_err(failed)?, announcement));
-            Result::<_>::Ok(calls)
-        };
-        listen()
-            .inspect_err(|error| {
-                tracing::error!(%error, %address, "the users of this machine need a login");
-            })
-            .ok()
-    }
+/// Opens a socket for the local clients of this TCP address, and announces it until `tasks`
+/// end. Clients with a login do not depend on it, so a failure is only logged.
+pub(crate) fn listen_locally(
+    security: &Security,
+    tasks: &Tasks,
+    address: SocketAddr,
+) -> Option<UnixListener> {
+    owner::record_address(&security.directory, address);
+    let listen = || {
+        let failed = |e| disk::failed("open a Unix socket", &e);
+        let name = format!("dfs-server/calls/{}", hex::encode(&random::<16>()?));
+        let calls = UnixListener::bind(format!("\0{name}")).map_err(failed)?;
+        let identity = std::path::absolute(security.directory.join(owner::IDENTITY));
+        let announcement = dfs_tls::local::announcement(&identity.map_err(failed)?, &name);
+        let listener = UnixListener::bind(dfs_tls::local::socket_name(address));
+        tasks.spawn("local announcement", announce(listener.map_err(failed)?, announcement));
+        Result::<_>::Ok(calls)
+    };
+    listen()
+        .inspect_err(|error| {
+            tracing::error!(%error, %address, "the users of this machine need a login");
+        })
+        .ok()
 }
 
 async fn announce(listener: UnixListener, announcement: Vec<u8>) {

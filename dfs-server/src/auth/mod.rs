@@ -45,6 +45,7 @@ pub(crate) use channel::route as open_route;
 pub use channel::{Encrypted, open as open_channel};
 pub use issuing::IssuedCertificate;
 pub use local::LocalUser;
+pub(crate) use local::listen_locally;
 pub use members::{Member, Members};
 pub(crate) use metadata::store_members_in;
 pub use peer::{AuthenticatedMember, LOGIN_HINT, Peer, StoreRole, UNAUTHENTICATED};

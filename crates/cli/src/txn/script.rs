@@ -3,8 +3,8 @@
 use super::plan::Plan;
 use dfs_client::rpc::transaction::Content;
 use dfs_core::Code;
-use dfs_core::access::CopyGroup;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr, SetTime};
+use dfs_core::copy::CopyGroup;
 use dfs_core::name::Name;
 use dfs_paths::client::Client;
 use dfs_paths::copy_source::CopySource;

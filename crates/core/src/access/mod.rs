@@ -5,7 +5,6 @@
 //! of its connection. The checks are pure functions of credentials, attributes and ACL.
 
 mod acl;
-mod copy;
 mod openers;
 mod owner_map;
 mod privilege;
@@ -13,7 +12,6 @@ mod scope;
 mod trust_level;
 
 pub use acl::{Acl, Entry, Tag};
-pub use copy::{CopyGroup, Destination, copy_mode};
 pub use openers::Openers;
 pub use owner_map::OwnerMap;
 #[doc(hidden)]

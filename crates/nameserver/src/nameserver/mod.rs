@@ -48,6 +48,7 @@ pub mod namespace;
 pub mod old_paths;
 pub mod op;
 #[doc(hidden)]
+mod removals;
 pub mod replies;
 pub mod resolve;
 #[doc(hidden)]
@@ -65,7 +66,6 @@ pub(crate) mod views;
 pub use compat::*;
 
 use crate::clock::Clock;
-use crate::storage::metadata::number_names::BUCKET_KEY;
 use crate::storage::metadata::records::Point;
 use crate::storage::metadata::{Batch, Durability, MetaStore};
 use crate::storage::objects::Objects;
@@ -270,6 +270,7 @@ impl NameServer {
     pub fn status(&self) -> Result<v1::StatusRep> {
         let space = self.objects.reported_space()?;
         let recovering = self.state.lock().sessions.in_grace();
+        let volume = self.objects.bucket().and_then(|objects| objects.volume().ok());
         Ok(v1::StatusRep {
             fail: None,
             version: env!("CARGO_PKG_VERSION").into(),
@@ -279,7 +280,7 @@ impl NameServer {
             root_squash: self.state.settings.root_squash,
             recovering,
             read_only: self.history.may_change().is_err(),
-            encrypted: self.store.number(BUCKET_KEY)?.is_some_and(|key| key != 0),
+            encrypted: volume.is_some_and(|volume| volume.data_key() != 0),
             total_bytes: space.total,
             available_bytes: self.state.usable(&space),
             inodes: self.store.inodes()?,

@@ -2,7 +2,7 @@
 
 use super::connection::{body, next_reply};
 use super::{Client, Entry, entry_of, path_of};
-use crate::copy_access::warn_of_removed_permissions;
+use crate::acl::warn_of_removed_permissions;
 use crate::path::{TreePath, split};
 use crate::xattrs::{self, Xattrs};
 use dfs_client::rpc::transaction::Transaction;

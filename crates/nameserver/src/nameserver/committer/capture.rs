@@ -4,7 +4,8 @@
 use super::counts::ReplacedStripes;
 use super::diff::entry_at;
 use super::numbers::Numbers;
-use crate::nameserver::catalog::{Catalog, POINT_INTERVAL, latest_removal};
+use crate::nameserver::catalog::{Catalog, POINT_INTERVAL};
+use crate::nameserver::removals::latest_removal;
 use crate::nameserver::resolve::{self, PERSISTENT_LOCK_XATTR};
 use crate::storage::metadata::past::{FINAL, PastRow, RowKey, Value};
 use crate::storage::metadata::records::{OVERHEAD, Point, Snapshot, Stored, Table, Totals};

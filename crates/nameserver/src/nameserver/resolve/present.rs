@@ -10,7 +10,7 @@
 //! over a private one reveals nothing. Where the trash has lost an entry, only the owner remains.
 
 use super::{Context, acl, permits, searches_all};
-use crate::nameserver::catalog::{latest_removal, removal, removal_ids};
+use crate::nameserver::removals::{latest_removal, removal, removal_ids};
 use crate::storage::metadata::Read;
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey};
 use crate::storage::metadata::records::{self, Point, Removal, Scan, Settings, Stored, Table};

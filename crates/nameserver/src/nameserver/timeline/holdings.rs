@@ -1,7 +1,6 @@
 //! Divides automatic history and the trash among the owners of their files, so that one user's part
 //! can give way alone.
 
-use super::reclaimable::ROW_OVERHEAD;
 use crate::nameserver::state::{Shortage, State};
 use crate::storage::metadata::Read;
 use crate::storage::metadata::past::{FINAL, PastRow, RowKey, Value};
@@ -9,6 +8,9 @@ use crate::storage::metadata::records::{Removal, Scan, Stored, Table};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The space of a row beside its value: its key, its indexes and its part of an entry of the trash.
+pub(super) const ROW_OVERHEAD: u64 = 256;
 
 /// The history of one user's files.
 #[derive(Default)]

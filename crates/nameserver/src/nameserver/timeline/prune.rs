@@ -4,8 +4,9 @@
 mod evict;
 
 use super::Queues;
-use crate::nameserver::catalog::{Catalog, latest_removal};
+use crate::nameserver::catalog::Catalog;
 use crate::nameserver::old_paths::live_dir;
+use crate::nameserver::removals::latest_removal;
 use crate::nameserver::resolve::{all_entries, lineage};
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value, is_stripe};
 use crate::storage::metadata::records::{

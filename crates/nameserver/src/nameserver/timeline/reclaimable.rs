@@ -1,7 +1,7 @@
 //! Measures the space that automatic history and the trash can free for a write. Their totals do
 //! not tell, because they include data that a file or a named snapshot shares.
 
-use super::holdings::Owners;
+use super::holdings::{Owners, ROW_OVERHEAD};
 use super::prune::Plan;
 use crate::nameserver::state::{Claimant, Shortage, State};
 use crate::storage::metadata::Read;
@@ -15,8 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Past rows in one read. Each can have 64 KiB of data, and every waiting upload reads its own.
 const PAGE: usize = 32;
-/// The space of a row beside its value: its key, its indexes and its part of an entry of the trash.
-pub(super) const ROW_OVERHEAD: u64 = 256;
 
 /// The bytes that the claimant's history can free, and that of the others beyond the `protected`
 /// bytes. Reads past rows until it has found `enough`.

@@ -3,8 +3,8 @@
 use super::Timeline;
 use super::prune::{Keep, Plan};
 use super::trash_index::Index;
-use crate::nameserver::catalog::{latest_removal, removal};
 use crate::nameserver::old_paths::live_dir;
+use crate::nameserver::removals::{latest_removal, removal};
 use crate::nameserver::resolve::{self, Context};
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
 use crate::storage::metadata::records::{self, Point, Removal, Scan, Stored, Table, Totals};

@@ -6,10 +6,9 @@ use crate::nameserver::op::Change;
 use crate::nameserver::resolve::{self, Place, Xattrs};
 use crate::storage::metadata::Read;
 use dfs_core::Result;
-use dfs_core::access::{
-    self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, Destination, Privilege, is_acl,
-};
+use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, Privilege, is_acl};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr, SetTime};
+use dfs_core::copy::{Destination, copy_mode};
 use dfs_core::new_inode::Original;
 
 /// The attributes to restore.
@@ -101,7 +100,7 @@ fn ownership(who: &Credentials, old: &Attr, live: Option<&Attr>, acl: Option<Acl
     }
     if gid.is_none() {
         let source = Original { mode, acl, ..Original::of(old) };
-        mode = access::copy_mode(&source, &Destination::UNKNOWN) & !S_ISGID;
+        mode = copy_mode(&source, &Destination::UNKNOWN) & !S_ISGID;
     }
     let (atime, mtime) = (Some(SetTime::To(old.atime)), Some(SetTime::To(old.mtime)));
     let mode = (old.kind != Kind::Symlink).then_some(mode);

@@ -2,7 +2,7 @@
 //! is then missing at those points, like a purged one.
 
 use super::{Keep, Plan};
-use crate::nameserver::catalog::latest_removal;
+use crate::nameserver::removals::latest_removal;
 use crate::storage::metadata::past::{PastRow, RowKey, Value};
 use crate::storage::metadata::records::{OVERHEAD, end_of};
 use dfs_core::{Ino, Result};

@@ -3,7 +3,7 @@
 //! A copy keeps neither the group nor the ACL of its source, so its mode applies to other users.
 //! Group memberships are unknown, so any user may be in any group.
 
-use super::{Acl, Tag};
+use crate::access::{Acl, Tag};
 use crate::new_inode::Original;
 use std::collections::BTreeMap;
 
