@@ -155,11 +155,11 @@ impl Command {
                      `dfs-server revoke --user {user}` revokes all"
                 )
             }),
-            _ => Some(members.hosts()?.join(", ")).filter(|hosts| !hosts.is_empty()).map(|hosts| {
-                format!(
-                    "these hosts can act as any user, so disable the account there too: {hosts}"
-                )
-            }),
+            _ => {
+                let hosts = [members.hosts()?, vec!["this one (root's mounts)".into()]];
+                let text = "these hosts can act as any user, so disable the account there too";
+                Some(format!("{text}: {}", hosts.concat().join(", ")))
+            }
         })
     }
 
