@@ -59,6 +59,11 @@ impl CopySource {
         CopySource { original: Some(original).filter(|it| !it.treats_all_alike()), is_usual }
     }
 
+    /// Its permissions, unless its mode is safe for every copy.
+    pub(crate) fn original(&self) -> Option<&Original> {
+        self.original.as_ref()
+    }
+
     /// Whether its mode is safe for every copy.
     pub fn is_unrestricted(&self) -> bool {
         self.original.is_none()

@@ -100,3 +100,28 @@ fn regression_acl_on_a_synced_entry_restricts_its_copy() {
         assert_eq!(team.as_account("bob", team.host.at("p"), "grep -rls secret . || :"), "");
     });
 }
+
+#[test]
+fn regression_download_that_is_put_back_stays_shared_with_its_own_readers() {
+    world::run(LIMIT, |w| {
+        let seed = format!(
+            "{PROJECT}; umask 007; mkdir dir; echo old | tee group guest chosen dir/f >/dev/null
+             chown -R alice .; chgrp -R grants group chosen dir; setfacl -m u:carol:rw guest"
+        );
+        let team = Team::new(w, &seed);
+        let permissions = || shell::script(LIMIT, &team.host.at("p"), "getfacl group guest dir/f");
+        let before = permissions();
+        let script = "dfs get /p .; stat -c %a p/group p/guest p/dir; dfs put p /
+            for file in group guest dir/f; do echo new >>p/$file; done; dfs put p /
+            dfs put p/group /p/copy
+            chmod 700 p/chosen; dfs put p/chosen /p/chosen 2>&1 | grep -c 'now private'";
+        assert_eq!(team.on_laptop("alice", script), "600\n600\n2700\n1\n");
+        assert_eq!(permissions(), before);
+        let check = "stat -c %a copy chosen; getfattr -d copy group; cat group";
+        assert_eq!(shell::script(LIMIT, &team.host.at("p"), check), "600\n700\nold\nnew\n");
+        // A repeated download notices that the original has become private.
+        let closed = "dfs chmod 600 /p/group; dfs get /p/group p/group; dfs put p/group /p/group";
+        team.on_laptop("alice", closed);
+        assert_eq!(shell::script(LIMIT, &team.host.at("p"), "stat -c %a group"), "600\n");
+    });
+}

@@ -298,10 +298,8 @@ fn compare(cases: &mut [Case], succeeded: &mut usize) -> Vec<String> {
         let mut found = differences(&tree(&server), &served(&world, number));
         found.extend(differences(&tree(&model), &tree(&local)));
         let codes: &[i32] = if expected { &[0] } else { &[1, 2] };
-        if !found.is_empty()
-            || !codes.contains(&output.code)
-            || output.stderr.is_empty() != expected
-        {
+        let has_only_notices = output.stderr.lines().all(|line| line.contains("is now private"));
+        if !found.is_empty() || !codes.contains(&output.code) || has_only_notices != expected {
             wrong.push(format!("{case:?}: must succeed: {expected}; {output:?}; {found:?}"));
         }
         *succeeded += usize::from(expected);

@@ -5,6 +5,7 @@
 
 use super::exposure::Owner;
 use super::omission::Omission;
+use super::origin;
 use crate::client::Client;
 use crate::copy_source::{CopySource, SHARED};
 use crate::failure::{Failure, Result};
@@ -35,6 +36,8 @@ pub struct Attributes {
     pub(super) source: CopySource,
     /// Further bits of the original's mode that would admit users who cannot access the original.
     withheld: u32,
+    /// The bits that a local original lacks only because it is a download; see [`origin`].
+    pub(super) restored: u32,
 }
 
 /// The owner for a copy of a file with this owner. `None` keeps the creator as the owner, because
@@ -45,13 +48,13 @@ pub fn owner(uid: u32, gid: u32) -> Option<Owner> {
 
 impl Attributes {
     fn new(mut xattrs: Xattrs, owner: Option<Owner>, source: CopySource) -> Attributes {
-        xattrs.retain(|(name, _)| name.starts_with(xattrs::USER));
-        Attributes { xattrs, owner, source, withheld: 0 }
+        xattrs.retain(|(name, _)| name.starts_with(xattrs::USER) && name != origin::NAME);
+        Attributes { xattrs, owner, source, withheld: 0, restored: 0 }
     }
 
     /// The widest mode of a copy, given that of the original.
     pub(super) fn mode(&self, original: u32) -> u32 {
-        original & !self.withheld
+        (original | self.restored) & !self.withheld
     }
 
     /// Also withholds these permissions from the copy.
@@ -71,8 +74,12 @@ impl Attributes {
         let failure = |error| Failure::of_local(path, &attribute_error(XATTRS, &error));
         let xattrs = xattrs::read_matching(path, is_wanted).map_err(failure)?;
         report_acl(&xattrs, text::shown(path));
-        let source = CopySource::local(path, local).map_err(failure)?;
-        Ok(Attributes::new(xattrs, owner(local.uid(), local.gid()), source))
+        let (restored, source) = match origin::recorded(&xattrs, local) {
+            Some(original) => (original.mode & SHARED, CopySource::remote(original, None)),
+            None => (0, CopySource::local(path, local).map_err(failure)?),
+        };
+        let owner = owner(local.uid(), local.gid());
+        Ok(Attributes { restored, ..Attributes::new(xattrs, owner, source) })
     }
 
     /// Reads the attributes of a server file in a tree with the directory `top`. Returns what could

@@ -7,7 +7,7 @@ use super::omission::HardLinks;
 use super::partial::{AbandonedFiles, set_mtime};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, compare, mtime, reading, unfinished};
+use super::{CopyPool, compare, mtime, origin, reading, unfinished};
 use crate::client::{Client, DELTA_MIN, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
@@ -321,11 +321,14 @@ async fn complete(
     let (others, read) = limits.attributes(&client, &from, &attr).await;
     let given = others.without_existing(&to).and_then(|others| {
         let result = others.apply_local(&local::open_path(&to)?);
-        let mode = others.mode(attrs_to_copy(&attr).mode) & others.source.permitted_locally(&to)?;
-        if read.is_err() || to.metadata()?.mode() & PERMISSIONS == mode {
-            return result;
-        }
-        result.and(copy_access::set_copied_mode(&to, mode))
+        let wanted = others.mode(attrs_to_copy(&attr).mode);
+        let mode = wanted & others.source.permitted_locally(&to)?;
+        let set = match read.is_err() || to.metadata()?.mode() & PERMISSIONS == mode {
+            true => Ok(()),
+            false => copy_access::set_copied_mode(&to, mode),
+        };
+        origin::record(&to, &others.source, wanted);
+        result.and(set)
     });
     given.map_err(|error| Failure::of_local(&to, &error)).and(read)
 }
@@ -342,6 +345,7 @@ async fn finish(
     let set = File::open(to).and_then(|file| {
         let given = others.apply_local(&file);
         copy_access::set_first_mode(to, mode, to)?;
+        origin::record(to, mode.0, mode.1);
         set_mtime(&file, attr.mtime).and(given)
     });
     set.map_err(|error| Failure::of_local(to, &error))

@@ -11,6 +11,7 @@ mod exposure;
 pub mod get;
 #[doc(hidden)]
 pub mod omission;
+mod origin;
 pub mod partial;
 pub mod put;
 mod reading;

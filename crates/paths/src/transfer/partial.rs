@@ -85,6 +85,7 @@ impl PartialFile {
         set_mtime(&self.file, kept.mtime)?;
         let mode = (&others.source, others.mode(kept.mode));
         copy_access::set_first_mode(&self.temporary, mode, target)?;
+        super::origin::record(&self.temporary, mode.0, mode.1);
         // After a power loss, the name must not lead to data that is missing.
         self.file.sync_all()?;
         std::fs::rename(&self.temporary, target)?;

@@ -29,7 +29,17 @@ use tokio::sync::mpsc;
 /// Attempts to read a file that is being changed.
 const READ_ATTEMPTS: usize = 3;
 /// The permissions that a new file can get from a file descriptor.
-const PRIVATE: u32 = 0o600;
+const PRIVATE: ModeBits = ModeBits { added: 0, permitted: 0o600 };
+/// Read permission for the group, and also for others.
+const GROUP_READS: u32 = 0o040;
+const READERS: u32 = 0o044;
+
+/// How the mode of an upload derives from that of its local file.
+#[derive(Clone, Copy)]
+struct ModeBits {
+    added: u32,
+    permitted: u32,
+}
 
 /// The pending copies. Their directories already exist.
 struct Plan<'c> {
@@ -87,7 +97,7 @@ impl PendingUpload {
         let Some(old) = self.old.as_ref().filter(|_| self.has_data) else { return false };
         let Ok(others) = Attributes::read_local(&self.from, &self.local) else { return false };
         let permitted = others.source.permitted(CopyGroup::Id(old.gid), None);
-        let mode = self.local.mode() & permitted & !self.withheld;
+        let mode = others.mode(self.local.mode()) & permitted & !self.withheld;
         (others.source.is_unrestricted() || !old.has_xattrs)
             && (old.mode ^ mode) & PERMISSIONS == 0
             && !others.may_lack(old)
@@ -315,13 +325,15 @@ async fn file(client: Client, pending: PendingUpload, progress: Progress) -> Res
     let unreadable = |error| Failure::of_local(&from, &error);
     let (others, read) = read_attributes(&from, &local);
     let (source, bits) = (&others.source, others.mode(PERMISSIONS) & !withheld);
+    let was_shared = old.as_ref().is_some_and(|old| old.mode & READERS == GROUP_READS);
     let mut there = match old.take_if(|_| has_data) {
         Some(same) => same,
         None => {
             let file = Arc::new(reading::open(&from).map_err(unreadable)?);
             local = file.metadata().map_err(unreadable)?;
             let bits = replace::permitted(&client, (source, bits), &to, old.as_ref()).await?;
-            let new = NewNode::File(Some(local.mode() & bits));
+            let new = NewNode::File(Some(others.mode(local.mode()) & bits));
+            let bits = ModeBits { added: others.restored, permitted: bits };
             let target = Replacement::begin(&client, &to, old.as_ref(), new).await?;
             let stored = content(&client, &from, &file, bits, &target.path, &progress).await;
             target.end(&client, stored).await?
@@ -329,8 +341,11 @@ async fn file(client: Client, pending: PendingUpload, progress: Progress) -> Res
     };
     let applied = others.apply_remote(&client, &to, &mut there).await;
     if has_data || !source.is_unrestricted() {
-        let mode = (source, local.mode() & bits);
+        let mode = (source, others.mode(local.mode()) & bits);
         Box::pin(replace::set_permitted(&client, mode, &to, &mut there)).await?;
+    }
+    if was_shared && there.mode & READERS == 0 {
+        eprintln!("dfs: {to}: is now private, like its source; `dfs chmod` shares it again");
     }
     read.and(applied)
 }
@@ -345,13 +360,13 @@ async fn stream(client: &Client, from: &Path, to: &TreePath, old: Option<Attr>) 
     target.end(client, stored).await.map(drop)
 }
 
-/// Stores one version of a file, and returns the attributes of the copy. A new file gets these
-/// `bits` of the mode.
+/// Stores one version of a file, and returns the attributes of the copy. A new file gets its
+/// mode from `bits`.
 async fn content(
     client: &Client,
     from: &Path,
     file: &Arc<File>,
-    bits: u32,
+    bits: ModeBits,
     to: &TreePath,
     progress: &Progress,
 ) -> Result<Attr> {
@@ -376,7 +391,7 @@ async fn content(
 async fn upload(
     client: &Client,
     file: Arc<File>,
-    bits: u32,
+    bits: ModeBits,
     to: &TreePath,
     mut progress: Attempt,
     retries: &Retries,
@@ -389,7 +404,7 @@ async fn upload(
         Ok(found) => found,
         Err(error) => return Ok(Err(error)),
     };
-    let mode = version.status.mode() & bits;
+    let mode = (version.status.mode() | bits.added) & bits.permitted;
     let (size, mtime) = (version.status.len(), mtime(&version.status));
     let header = Header { size, mode, mtime, if_version: None, empty: None };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
