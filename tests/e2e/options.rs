@@ -162,6 +162,24 @@ fn options_dead_mount_is_cleared_by_the_next_one() {
 }
 
 #[test]
+fn regression_failed_mount_leaves_the_directory_below_a_dead_one_covered() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let mut a = w.mount(&server, "a");
+        a.kill();
+        server.kill();
+        for options in [&[][..], &["restart"]] {
+            a.set_options(options);
+            assert!(!a.run_command().status.success());
+            assert!(std::fs::write(a.at("f"), b"x").is_err(), "{options:?}");
+        }
+        server.start();
+        a.again();
+        std::fs::write(a.at("f"), b"x").unwrap();
+    });
+}
+
+#[test]
 fn options_unmount_saves_everything_and_a_new_mount_starts_from_its_cache() {
     world::run(LIMIT, |w| {
         let server = w.server();

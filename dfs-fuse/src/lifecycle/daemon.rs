@@ -15,7 +15,7 @@ use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::{reach, signals, watchdog};
 use crate::logs;
 use crate::metrics::Endpoint;
-use crate::mount::personal;
+use crate::mount::{mounting, personal};
 use crate::notifier::Notifier;
 use crate::requests::callers;
 use dfs_client::config::{Address, Config};
@@ -59,6 +59,7 @@ fn serve(plan: &Plan, mut lock: CacheLock, reporter: &mut Reporter) -> Result<()
     // The client must be dropped inside its runtime.
     let _inside = shutdown.runtime.enter();
     let mount = |driver| {
+        mounting::remove_dead(&plan.mountpoint)?;
         let session =
             Session::new(driver, &plan.mountpoint, &personal::config(&plan.args, &shutdown.vfs))?;
         if let Err(error) = watchdog::start(&plan.mountpoint) {

@@ -8,7 +8,8 @@ use fuser::{Config, MountOption, SessionACL};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use rustix::fs::{Mode, OFlags};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -23,26 +24,36 @@ const DEAD_MAX: usize = 8;
 /// Bytes the kernel reads ahead, in KiB: the size of the largest request.
 const READ_AHEAD_KIB: u32 = 1024;
 
-/// Checks a mount point and canonicalizes its path, after detaching any dead mounts on it.
+/// Checks a mount point and canonicalizes its path. A dead mount on it stays until [`remove_dead`],
+/// or programs would write to the directory beneath while the server is unreachable.
 pub fn prepare(path: &Path) -> Result<PathBuf> {
     let fail = |why: String| Failure::mount(format!("mount point {} {why}", path.display()));
-    for _ in 0..DEAD_MAX {
-        match inspect(path) {
-            Ok(meta) if meta.is_dir() => {
-                return path.canonicalize().map_err(|e| fail(format!("cannot be used: {e}")));
-            }
-            Ok(_) => return Err(fail("is not a directory".to_owned())),
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-                return Err(fail("does not exist".to_owned()));
-            }
-            Err(e) if is_dead(&e) => {
-                detach(path)
-                    .map_err(|e| fail(format!("holds a dead mount that cannot be removed: {e}")))?;
-            }
-            Err(e) => return Err(fail(format!("cannot be used: {e}"))),
+    match inspect(path) {
+        Ok(meta) if !meta.is_dir() => Err(fail("is not a directory".to_owned())),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+            Err(fail("does not exist".to_owned()))
         }
+        Err(e) if !is_dead(&e) => Err(fail(format!("cannot be used: {e}"))),
+        _ => resolve(path).map_err(|e| fail(format!("cannot be used: {e}"))),
     }
-    Err(fail("holds too many dead mounts".to_owned()))
+}
+
+/// The canonical path. realpath(3) can need the attributes of a dead mount.
+fn resolve(path: &Path) -> std::io::Result<PathBuf> {
+    let found = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd()))
+}
+
+/// Detaches the dead mounts on a mount point, just before the next mount.
+pub(crate) fn remove_dead(mountpoint: &Path) -> std::io::Result<()> {
+    for _ in 0..DEAD_MAX {
+        if !inspect(mountpoint).is_err_and(|error| is_dead(&error)) {
+            return Ok(());
+        }
+        detach(mountpoint)
+            .map_err(|e| std::io::Error::other(format!("cannot remove its dead mount: {e}")))?;
+    }
+    Err(std::io::Error::other("it holds too many dead mounts"))
 }
 
 /// The attributes of `path`. The kernel may have cached those of a dead mount's root, so a dfs
@@ -61,11 +72,11 @@ fn is_dead(error: &std::io::Error) -> bool {
     error.raw_os_error().is_some_and(|errno| dead.contains(&Errno::from_raw(errno)))
 }
 
-/// Fails if the same source is mounted there already.
+/// Fails if the same source is mounted there already, and its daemon lives.
 pub fn refuse_twice(wanted: &Source, mountpoint: &Path) -> Result<()> {
     let mounted = mountinfo::find(mountpoint).filter(|m| m.fstype == mountinfo::FSTYPE);
     let Some(text) = mounted.and_then(|m| m.source.into_string().ok()) else { return Ok(()) };
-    if source::parse(&text).is_ok_and(|mounted| mounted == *wanted) {
+    if source::parse(&text).is_ok_and(|mounted| mounted == *wanted) && inspect(mountpoint).is_ok() {
         let place = mountpoint.display();
         return Err(Failure::mount(format!("{text} is already mounted on {place}")));
     }

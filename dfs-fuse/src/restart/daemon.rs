@@ -10,7 +10,7 @@ use crate::lifecycle::daemonize::Reporter;
 use crate::lifecycle::plan::Plan;
 use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::{daemon, watchdog};
-use crate::mount::mounting::OwnMount;
+use crate::mount::mounting::{self, OwnMount};
 use crate::mount::personal;
 use crate::notifier::Notifier;
 use dfs_client::handover::Table;
@@ -103,7 +103,10 @@ fn mount(
 ) -> Result<(Connection, OwnMount, io::PipeWriter)> {
     let _inside = shutdown.runtime.enter();
     let config = || personal::config(&plan.args, &shutdown.vfs);
-    let open = |driver| Session::new(driver, &plan.mountpoint, &config());
+    let open = |driver| {
+        mounting::remove_dead(&plan.mountpoint)?;
+        Session::new(driver, &plan.mountpoint, &config())
+    };
     let connection = Connection::open(plan, shutdown, open)?;
     let own = connection.announce(plan)?;
     let hand_over = || {
