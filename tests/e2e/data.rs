@@ -1,6 +1,7 @@
 //! Close-to-open consistency of file data across mounts (PROTOCOL G2, G4).
 
 mod follow;
+mod growing;
 mod mapped;
 mod mapped_stores;
 mod pages;

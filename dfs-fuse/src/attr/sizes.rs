@@ -16,16 +16,19 @@ struct Bound {
     max: u64,
     /// The largest size since [`SizeBounds::begin_observation`].
     recent: u64,
+    /// The result of the last observation.
+    observed: Option<u64>,
 }
 
-const UNKNOWN: Bound = Bound { max: u64::MAX, recent: 0 };
+const UNKNOWN: Bound = Bound { max: u64::MAX, recent: 0, observed: None };
 
 impl SizeBounds {
     /// Records a size before the reply or notification that can make the kernel adopt it.
     pub(crate) fn raise(&self, ino: Ino, size: u64) {
         let mut all = self.0.lock();
         let bound = all.entry(ino).or_default();
-        *bound = Bound { max: bound.max.max(size), recent: bound.recent.max(size) };
+        (bound.max, bound.recent) = (bound.max.max(size), bound.recent.max(size));
+        bound.observed.take_if(|observed| *observed > size);
     }
 
     /// The largest size that the kernel may have.
@@ -46,8 +49,13 @@ impl SizeBounds {
     /// Records that the kernel had `size`, and will ignore the replies from before the observation.
     pub(crate) fn observed(&self, ino: Ino, size: u64) {
         if let Some(bound) = self.0.lock().get_mut(&ino) {
-            bound.max = size.max(bound.recent);
+            (bound.max, bound.observed) = (size.max(bound.recent), Some(size));
         }
+    }
+
+    /// Whether the kernel was seen with at least `size`, and has not been offered less since.
+    pub(crate) fn has_reached(&self, ino: Ino, size: u64) -> bool {
+        self.0.lock().get(&ino).is_some_and(|bound| bound.observed >= Some(size))
     }
 
     /// Records that the kernel empties a file which has no readers.
@@ -74,6 +82,9 @@ fn bound_falls_only_to_an_observed_size_that_nothing_has_overtaken() {
     bounds.begin_observation(ino);
     bounds.observed(ino, 70);
     assert_eq!(bounds.max(ino), 70);
+    assert_eq!([70, 71].map(|size| bounds.has_reached(ino, size)), [true, false]);
+    bounds.raise(ino, 60);
+    assert!(!bounds.has_reached(ino, 70));
     bounds.forget(ino);
     bounds.begin_observation(ino);
     assert_eq!(bounds.max(ino), u64::MAX);

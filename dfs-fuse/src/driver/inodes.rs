@@ -45,9 +45,10 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
     let send_reply =
         move |reply: R, entry: Entry| reply.send(entry.ttl, numbers.file_attr(&entry.attr));
-    let Some(reply) = call.serve_now(reply, || vfs.getattr_now(ino), send_reply.clone()) else {
-        return;
-    };
+    // A read at the kernel's end of the file asks through its handle.
+    let reads = fh.and(call.driver.short_reads.clone());
+    let now = || vfs.getattr_now(ino).filter(|_| reads.is_none() || !vfs.has_grown_remotely(ino));
+    let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let (is_mounter, tid) = (call.is_mounter(), call.tid);
     let work = async move {
         match ino == vfs.root() {
@@ -57,7 +58,13 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
                 vfs.getattr_outside_for_others(|| call().is_some_and(|it| LOOKING.contains(&it)))
                     .await
             }
-            false => vfs.getattr(ino, fh).await,
+            false => {
+                let entry = vfs.getattr(ino, fh).await?;
+                if let Some(reads) = reads.filter(|_| vfs.has_grown_remotely(ino)) {
+                    Box::pin(reads.extend(&entry.attr)).await?;
+                }
+                Ok(entry)
+            }
         }
     };
     call.for_mount_point().serve_remote(reply, work, send_reply);

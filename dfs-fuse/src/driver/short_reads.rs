@@ -1,4 +1,4 @@
-//! Keeps the kernel from showing zeros after a file has shrunk (`docs/internals/design/kernel.md`).
+//! Makes reads end where a changing file ends (`docs/internals/design/kernel.md`).
 //!
 //! The kernel pads a short READ reply with zeros. It takes the end of the reply as the new size
 //! only if no attributes have changed since the request, so the zeros can lie below its size. Such
@@ -6,6 +6,9 @@
 //!
 //! The kernel also zeroes the rest of the last page when it adopts a size, even while a program
 //! copies from that page. So that page is dropped first, and the reads of the file pause meanwhile.
+//!
+//! A read stops at the kernel's size, and the kernel ignores a larger one in a reply that races with
+//! an invalidation. While a file grows, the reply to a reader therefore waits for a probe.
 
 use super::call::Call;
 use super::size_probe::Probes;
@@ -143,9 +146,30 @@ impl ShortReads {
         }
         let observed = async {
             timeout(WAIT_MAX, self.drop_last_page(&mut pause, size)).await??;
-            self.probes.set_size(ino, 0..=size, WAIT_MAX, self.vfs.limit_size(ino, size)).await
+            let guard = self.vfs.limit_size(ino, size);
+            self.probes.set_size(ino, size, 0..=size, WAIT_MAX, guard).await
         };
         self.record(ino, size, observed.await);
+        Ok(())
+    }
+
+    /// Returns when the kernel's size is at least the one in `attr`, unless the file has shrunk.
+    pub(super) async fn extend(self: &Arc<Self>, attr: &Attr) -> Result<()> {
+        let (ino, sizes) = (attr.ino, self.numbers.sizes());
+        while !sizes.has_reached(ino, attr.size) {
+            match self.next_step(ino, Range::new(0, 0), || true) {
+                Step::Wait(held) => wait_for_end(held).await?,
+                _pause => {
+                    sizes.begin_observation(ino);
+                    let guard = self.vfs.limit_size(ino, u64::MAX);
+                    if let Some(size) = guard.size() {
+                        let set = self.probes.set_size(ino, size, size..=u64::MAX, WAIT_MAX, guard);
+                        self.record(ino, size, set.await);
+                    }
+                    break;
+                }
+            }
+        }
         Ok(())
     }
 
@@ -156,7 +180,7 @@ impl ShortReads {
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(inode = %ino, %error, "cannot give the kernel the size of a changed \
-                file through the mount point; a concurrent read may return zeros");
+                file through the mount point; a concurrent read may return zeros or end early");
         }
         self.numbers.sizes().observed(ino, observed.unwrap_or(size));
     }
@@ -214,11 +238,8 @@ impl ShortReads {
         if self.vfs.client().is_open(ino) {
             self.numbers.sizes().begin_observation(ino);
             let truncation = self.vfs.limit_size(ino, size);
-            self.record(
-                ino,
-                size,
-                self.probes.set_size(ino, size..=size, WAIT_MAX, truncation).await,
-            );
+            let set = self.probes.set_size(ino, size, size..=size, WAIT_MAX, truncation);
+            self.record(ino, size, set.await);
         }
         Some(StableSize(pause, guard))
     }

@@ -55,8 +55,9 @@ pub(super) struct Probes {
 /// One attempt to set the kernel's size of a file.
 pub(super) struct Probe {
     pub(super) ino: Ino,
-    /// The acceptable sizes. The kernel is given the largest.
-    sizes: RangeInclusive<u64>,
+    /// The size that the kernel is given, unless it has an accepted one.
+    size: u64,
+    accepted: RangeInclusive<u64>,
     name: OsString,
     /// The attributes for the next lookup; with `None` the kernel must keep its own.
     attr: Mutex<Option<FileAttr>>,
@@ -68,20 +69,21 @@ impl Probes {
         Arc::new(Probes { mountpoint, numbers, notifier, by_name: Mutex::default() })
     }
 
-    /// Brings the kernel's size into `sizes`, unless it gets a larger one meanwhile. Returns the
-    /// size that it has. Drops `guard` when the kernel has truncated its pages as well, which may
-    /// wait for the caller. Each of these two steps gets the time `limit`.
+    /// Gives the kernel `size`, unless it has an `accepted` one or gets a larger one meanwhile.
+    /// Returns the size that it has. Drops `guard` when the kernel has truncated its pages as well,
+    /// which may wait for the caller. Each of these two steps gets the time `limit`.
     pub(super) async fn set_size(
         self: &Arc<Self>,
         ino: Ino,
-        sizes: RangeInclusive<u64>,
+        size: u64,
+        accepted: RangeInclusive<u64>,
         limit: Duration,
         guard: impl Send + 'static,
     ) -> io::Result<u64> {
         let (probes, (reply, result)) = (self.clone(), oneshot::channel());
         // The threads of the probe cannot wake a task.
         thread::Builder::new().name("dfs-size-wait".to_owned()).spawn(move || {
-            match probes.start(ino, sizes) {
+            match probes.start(ino, size, accepted) {
                 Ok((probe, reports)) => {
                     let report = reports.recv_timeout(limit);
                     let is_running = report.is_ok();
@@ -117,7 +119,7 @@ impl Probes {
             None => {
                 self.notifier.forget_attr_now(probe.ino);
                 let ino = self.numbers.to_kernel(probe.ino);
-                let attr = FileAttr { ino, size: *probe.sizes.end(), nlink: 1, ..NO_ATTR };
+                let attr = FileAttr { ino, size: probe.size, nlink: 1, ..NO_ATTR };
                 reply.entry(&Duration::ZERO, &attr, NO_REUSE);
             }
         }
@@ -125,18 +127,19 @@ impl Probes {
 
     /// Whether the file has grown again, so that a truncation could discard mapped stores.
     fn is_overtaken(&self, probe: &Probe) -> bool {
-        self.numbers.sizes().recent(probe.ino) > *probe.sizes.end()
+        self.numbers.sizes().recent(probe.ino) > probe.size
     }
 
     /// Starts a probe. It sends its result, and closes the channel after the truncation.
     fn start(
         self: &Arc<Self>,
         ino: Ino,
-        sizes: RangeInclusive<u64>,
+        size: u64,
+        accepted: RangeInclusive<u64>,
     ) -> io::Result<(Arc<Probe>, Reports)> {
         let name = OsString::from(format!("{PREFIX}{:016x}", RandomState::new().hash_one(ino)));
         let (attr, has_ended) = Default::default();
-        let probe = Arc::new(Probe { ino, sizes, name, attr, has_ended });
+        let probe = Arc::new(Probe { ino, size, accepted, name, attr, has_ended });
         let (probes, own, (report, reports)) = (self.clone(), probe.clone(), mpsc::channel());
         let mut by_name = self.by_name.lock();
         if by_name.len() >= PROBES_MAX {
@@ -177,13 +180,13 @@ impl Probes {
         loop {
             let attr = cached_attr(file)?;
             let is_over = probe.has_ended.load(Ordering::SeqCst) || self.is_overtaken(probe);
-            if probe.sizes.contains(&attr.size) || is_over {
+            if probe.accepted.contains(&attr.size) || is_over {
                 return Ok(attr.size);
             }
             // An invalidation can make the kernel ignore the reply.
             if lookup.as_ref().is_none_or(ScopedJoinHandle::is_finished) {
                 let ino = self.numbers.to_kernel(probe.ino);
-                *probe.attr.lock() = Some(FileAttr { ino, size: *probe.sizes.end(), ..attr });
+                *probe.attr.lock() = Some(FileAttr { ino, size: probe.size, ..attr });
                 let again = move || drop(self.look_up(probe));
                 lookup = Some(thread::Builder::new().spawn_scoped(scope, again)?);
             }

@@ -128,7 +128,9 @@ impl VersionTracker {
         } else {
             advance_in_place(view, &same, manifest, &changed)?;
         }
+        let has_grown = size > old_size && self.files.handles.has(file);
         let mut state = file.lock();
+        state.has_grown |= has_grown;
         if state.open > 0 {
             self.page_cache.record_version(file, ver, size);
         }

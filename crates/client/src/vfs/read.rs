@@ -51,6 +51,14 @@ impl Vfs {
         file.map(|file| SizeGuard::new(&file, size)).unwrap_or_default()
     }
 
+    /// Whether other clients have extended an open file, and this one does not change it.
+    pub fn has_grown_remotely(&self, ino: Ino) -> bool {
+        self.content.services.files.find(ino).is_some_and(|file| {
+            let state = file.lock();
+            state.has_grown && state.machine.writable().is_none()
+        })
+    }
+
     /// Reports the size in `attr` until the guard is dropped. `None` if it is already outdated.
     #[doc(hidden)]
     pub fn keep_size(&self, attr: &Attr) -> Option<SizeGuard> {

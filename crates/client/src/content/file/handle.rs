@@ -317,6 +317,11 @@ impl HandleTable {
         self.open.lock().iter().any(|(number, handle)| handle.file.ino == ino && *number != fh)
     }
 
+    /// Whether an open of the file has been completed.
+    pub(crate) fn has(&self, file: &File) -> bool {
+        self.open.lock().values().any(|handle| handle.file.ino == file.ino)
+    }
+
     /// Whether there are handles.
     pub(crate) fn any(&self) -> bool {
         !self.open.lock().is_empty()

@@ -117,6 +117,8 @@ pub(crate) struct State {
     pub(crate) delayed_acks: DelayedAcks,
     /// The size before the invalidations in flight ([`crate::content::kernel::barrier`]).
     pub(crate) shown_size: u64,
+    /// Another client has extended the file while it had a handle here.
+    pub(crate) has_grown: bool,
     /// Readers wait until the file is on this version or a newer one (the acquire fence of a record
     /// lock, PROTOCOL 4.6).
     pub(crate) must_reach: u64,
@@ -259,6 +261,7 @@ impl State {
             invalidations: 0,
             delayed_acks: DelayedAcks::default(),
             shown_size: size,
+            has_grown: false,
             must_reach: 0,
             linkable: false,
             unlinked: false,

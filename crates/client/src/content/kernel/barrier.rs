@@ -35,6 +35,11 @@ impl SizeGuard {
         state.begin_invalidations(1, u64::MAX);
         Some(SizeGuard(Some(Arc::clone(file))))
     }
+
+    /// The size that it keeps, if the file is open.
+    pub fn size(&self) -> Option<u64> {
+        self.0.as_ref().map(|file| file.lock().shown_size)
+    }
 }
 
 impl Drop for SizeGuard {

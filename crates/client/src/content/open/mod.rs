@@ -303,6 +303,7 @@ impl Opener {
         state.set_pace();
         let last = state.open == 0;
         state.closed &= !last;
+        state.has_grown &= !last;
         if last {
             for kind in [handover::Kind::Linkable, handover::Kind::Version] {
                 self.services.client.table().remove_later(kind.of(file.ino.0));
