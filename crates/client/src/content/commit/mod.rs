@@ -134,7 +134,7 @@ impl Committer {
         file: &Arc<File>,
         purpose: CommitPurpose,
     ) -> Result<bool> {
-        let early = purpose.early().cloned();
+        let (early, begun_earlier) = (purpose.early().cloned(), file.lock().commits_begun);
         let (committer, task_file) = (self.services.dispatcher.retain(self), Arc::clone(file));
         let work = Box::pin(async move {
             let _turn = match task_file.commit_queue.try_lock() {
@@ -144,7 +144,20 @@ impl Committer {
                     task_file.commit_queue.lock().await
                 }
             };
+            let number = {
+                let mut state = task_file.lock();
+                // Otherwise each waiter would commit the little that was written since the last one.
+                let is_covered = state.last_successful_commit > begun_earlier;
+                if is_covered && matches!(purpose, CommitPurpose::Show) {
+                    return Ok(false);
+                }
+                state.commits_begun += 1;
+                state.commits_begun
+            };
             let result = committer.commit_until_clean(&task_file, &purpose).await;
+            if result.is_ok() {
+                task_file.lock().last_successful_commit = number;
+            }
             if let Err(e) = &result {
                 let refusal = lacks_room(e).then(|| (task_file.ino, e.clone()));
                 committer.services.files.refusals.lock().extend(refusal);

@@ -151,6 +151,10 @@ pub(crate) struct State {
     /// The schedule and the objects of uploads ahead of the next commit.
     pub(crate) ahead: EarlyUploads,
     pub(crate) batch: Option<Arc<Batch>>,
+    /// The number of commits that have had their turn.
+    pub(crate) commits_begun: u64,
+    /// The number of the last one that has succeeded.
+    pub(crate) last_successful_commit: u64,
     /// A commit is about to take its snapshot.
     pub(crate) committing: bool,
     /// The closes that may return when their request is sent, and whose reply is outstanding.
@@ -278,6 +282,8 @@ impl State {
             uploading: BTreeSet::new(),
             ahead: EarlyUploads::default(),
             batch: None,
+            commits_begun: 0,
+            last_successful_commit: 0,
             committing: false,
             closing: 0,
             unsaved_close: None,
