@@ -3,6 +3,7 @@
 mod follow;
 mod growing;
 mod mapped;
+mod mapped_slices;
 mod mapped_stores;
 mod pages;
 mod passthrough;

@@ -22,6 +22,7 @@ mod monitor;
 mod persist;
 mod read_ahead;
 mod recovery;
+mod scratch;
 mod spare;
 mod sums;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub use working::{ReadOutcome, Snapshot, UploadedRange, WorkingFile};
 pub(crate) use directory::make_dir;
 pub(crate) use disk::{allocated, io_error, remove as remove_file, replace};
 pub(crate) use read_ahead::Reservation;
+pub(crate) use scratch::Scratch;
 pub(crate) use unusable::Unusable;
 pub(crate) use working::PreservedWork;
 
@@ -69,6 +71,8 @@ pub struct Cache {
     open_limits: OpenFileLimits,
     /// Measured free space that has not been requested since.
     free_budget: AtomicU64,
+    /// The bytes in all [`Scratch`] files.
+    scratch_bytes: AtomicU64,
     files: Mutex<Files>,
     /// The ranges that sequential readers are about to read.
     pub(crate) read_ahead: ReadAhead,
@@ -196,6 +200,7 @@ impl Cache {
             limit: limit_bytes,
             open_limits,
             free_budget: AtomicU64::new(0),
+            scratch_bytes: AtomicU64::new(0),
             files: Mutex::new(files),
             read_ahead: ReadAhead::new(limit_bytes),
             persisting: Mutex::new(()),

@@ -3,7 +3,7 @@
 
 use super::file::pages::Pages;
 use super::version::cache_full;
-use super::{Content, WritePosition};
+use super::{Content, WritePosition, must_split};
 use crate::interrupt;
 use crate::types::{Fallocate, OpenFlags, Opened, Seek};
 use dfs_core::access::Credentials;
@@ -127,7 +127,9 @@ impl Content {
                 return self.writer.commit_pages(&handle).await.map(|()| len);
             }
             Ok(_) => cache_full(),
-            Err(error) if error.code == Code::BadHandle => return Err(error),
+            Err(error) if error.code == Code::BadHandle || must_split(&error, data) => {
+                return Err(error);
+            }
             Err(error) => error,
         };
         Box::pin(refused.add(ino, handle.creds.uid, &[(off, data)], &error)).await;

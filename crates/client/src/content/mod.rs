@@ -77,6 +77,7 @@ use dfs_core::inode_state::Effect;
 use dispatcher::EffectHandler;
 use file::File;
 pub(crate) use file::handle::{Handle, WritePosition};
+pub(crate) use file::merge::{PAGE, must_split};
 pub use kernel::SizeGuard;
 use open::Opener;
 use orphans::OrphanReaper;

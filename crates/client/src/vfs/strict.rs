@@ -5,8 +5,7 @@
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
 use crate::content::lost_locks::{self, Subject};
 use crate::content::tokens::{self, TokenFile, Write};
-use crate::content::{Handle as Anchor, WritePosition, lock_holders};
-use crate::handover::Table;
+use crate::content::{Handle as Anchor, WritePosition, lock_holders, must_split};
 use crate::metadata::Xattrs;
 use crate::pending::queue::Guard;
 use dfs_core::access::Credentials;
@@ -64,10 +63,10 @@ impl Handle {
         flags: OpenFlags,
         options: StrictOptions,
         file: Arc<TokenFile>,
-        table: &Table,
+        vfs: &Vfs,
     ) -> Handle {
         if flags.read && flags.write {
-            file.expect_stores(table);
+            file.expect_stores(vfs.client.table(), &vfs.content.services.cache);
         }
         let [reported, synced] = [file.losses(); 2].map(AtomicU64::new);
         Handle { ino, creds, flags, options, file, reported, synced }
@@ -179,7 +178,7 @@ impl Vfs {
         // A SQLite journal must reach the server before the pages that it can roll back.
         options.write_back &= self.content.services.files.journal(ino).is_none();
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
-        let handle = Handle::new(ino, creds.clone(), flags, options, file, self.client.table());
+        let handle = Handle::new(ino, creds.clone(), flags, options, file, self);
         self.add_strict(opened.fh, handle);
         self.client.table().set_strict(opened.fh, flags);
         let truncate = async || {
@@ -206,7 +205,7 @@ impl Vfs {
         let (file, options) = (self.content.tokens.open(ino, false), StrictOptions::default());
         file.record_pages();
         self.content.services.files.register_writer(fh, flags, 0);
-        let handle = Handle::new(ino, creds, flags, options, file, self.client.table());
+        let handle = Handle::new(ino, creds, flags, options, file, self);
         self.add_strict(fh, handle);
     }
 
@@ -323,7 +322,7 @@ impl Vfs {
                 refused.replaced(handle.ino, Range::of_len(off, *len as u64))
             }
             // The kernel does not repeat the write, and after a close it cannot report the failure.
-            Err(error) if mapped => {
+            Err(error) if mapped && !must_split(error, data) => {
                 Box::pin(refused.add(handle.ino, creds.uid, &[(off, data)], error)).await
             }
             _ => {}

@@ -1,7 +1,7 @@
 //! Writing files.
 
 use super::{Fallocate, Vfs};
-use crate::content::WritePosition;
+use crate::content::{PAGE, WritePosition, must_split};
 use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::open_mode::OpenKind;
@@ -88,11 +88,24 @@ impl Vfs {
         data: &[u8],
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<usize> {
-        if let Some(written) = interrupt::shield(self.write_pages_strict(fh, off, data)).await {
-            return written;
-        }
+        let unprivileged = unprivileged.filter(|_| !self.strict.has(fh));
         let kill_suid = interrupt::shield(self.drop_set_gid(fh, unprivileged)).await?;
-        self.content.write_pages(fh, off, data, kill_suid).await
+        let (mut runs, mut result) = (vec![(off, data)], Ok(data.len()));
+        while let Some((off, pages)) = runs.pop() {
+            let written = match interrupt::shield(self.write_pages_strict(fh, off, pages)).await {
+                Some(written) => written,
+                None => self.content.write_pages(fh, off, pages, kill_suid).await,
+            };
+            match written {
+                Ok(_) => {}
+                Err(error) if must_split(&error, pages) => {
+                    let (first, rest) = pages.split_at(pages.len().div_ceil(PAGE) / 2 * PAGE);
+                    runs.extend([(off + first.len() as u64, rest), (off, first)]);
+                }
+                Err(error) => result = result.and(Err(error)),
+            }
+        }
+        result
     }
 
     /// Whether a write through this handle clears set-user-ID and set-group-ID.

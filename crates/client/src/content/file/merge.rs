@@ -1,13 +1,20 @@
 //! Applies the stores in outdated mapped pages to the file's current bytes.
 //!
-//! A store of the value that a page already shows leaves no trace. If another client has changed
-//! such a byte, its value can be kept only if no later store can have been meant to replace it.
+//! A store of the value that a page already shows leaves no trace, so another client's change of
+//! such a byte is kept. Under a lock that could tear a record, and the page is refused instead.
 
 use crate::content::file::outdated::Original;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
 
 pub(crate) const PAGE: usize = 4096;
+/// The code with which a merge of several pages fails.
+const MIXED: Code = Code::StaleVersion;
+
+/// Whether a write-back has failed for only some of its `pages`, so that they must be written apart.
+pub(crate) fn must_split(error: &FsError, pages: &[u8]) -> bool {
+    error.code == MIXED && pages.len() > PAGE
+}
 
 /// Pages that the kernel writes back.
 #[derive(Clone, Copy)]
@@ -44,7 +51,7 @@ impl Change {
 impl WriteBack<'_> {
     /// The bytes to write instead. `locked` has this client's exclusive record locks.
     ///
-    /// Errors: `Io` if the result could lack a store or a part of another client's write.
+    /// Errors: `Io` if a page conflicts with another client's write; see also [`must_split`].
     pub(crate) fn merge(
         &self,
         originals: &[Original],
@@ -60,7 +67,8 @@ impl WriteBack<'_> {
             let changes = Vec::from_iter(bytes.map(|((a, old), b)| Change::of(*a, *old, *b)));
             if !self.is_unambiguous(start, &changes, locked) {
                 let text = format!("another client has changed the mapped page at offset {start}");
-                return Err(FsError::new(Code::Io, text));
+                let code = if self.pages.len() > PAGE { MIXED } else { Code::Io };
+                return Err(FsError::new(code, text));
             }
             for (at, _) in changes.iter().enumerate().filter(|(_, it)| **it == Change::Remote) {
                 page[at] = current[at];
@@ -70,14 +78,12 @@ impl WriteBack<'_> {
     }
 
     fn is_unambiguous(&self, start: u64, changes: &[Change], locked: &RangeSet) -> bool {
-        let has_lock = locked.overlaps(Range::of_len(start, PAGE as u64));
-        let is_free_of_stores =
-            |at| self.is_timely || has_lock && !locked.overlaps(Range::of_len(at, 1));
+        let may_tear_record = |at| !self.is_timely && locked.overlaps(Range::of_len(at, 1));
         // Overlapping writes are not mixed. The page wins only if it replaces all of the other.
         let overlaps = changes.contains(&Change::Both);
         (start..).zip(changes).all(|(at, change)| match change {
             Change::NotRemote | Change::Both => true,
-            Change::Remote => !overlaps && is_free_of_stores(at),
+            Change::Remote => !overlaps && !may_tear_record(at),
             Change::Unknown => false,
         })
     }
@@ -109,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn regression_page_undoes_no_remote_write_and_loses_no_later_store() {
+    fn regression_locked_page_undoes_no_remote_write_and_loses_no_later_store() {
         for (page, current, timely, late) in [
             ("S...", "....", Some("S..."), Some("S...")),
             ("SS..", ".R..", Some("SS.."), Some("SS..")),
@@ -119,14 +125,16 @@ mod tests {
             ("....", "R...", Some("R..."), None),
             ("S.S.", ".RR.", None, None),
         ] {
-            let results = [true, false].map(|it| merge(page, current, it, Range::new(0, 0)));
+            let results = [true, false].map(|it| merge(page, current, it, Range::new(0, 4)));
             assert_eq!(results.each_ref().map(Option::as_deref), [timely, late], "{page}");
+            assert_eq!(merge(page, current, false, Range::new(0, 0)).as_deref(), timely, "{page}");
         }
     }
 
     #[test]
     fn late_page_is_merged_if_the_remote_write_is_outside_its_lock() {
-        for (start, end, expected) in [(0, 2, Some("S.R.")), (0, 3, None), (4096, 4097, None)] {
+        for (start, end, expected) in [(0, 2, Some("S.R.")), (0, 3, None), (3, 4097, Some("S.R."))]
+        {
             assert_eq!(merge("S...", "..R.", false, Range::new(start, end)).as_deref(), expected);
         }
     }

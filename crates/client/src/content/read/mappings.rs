@@ -5,7 +5,7 @@
 //! ends, and are loaded again from the current version.
 //!
 //! The wait for that drop is bounded, so a page can still be outdated. Its write-back is then not
-//! [timely](is_timely), and the merge refuses it instead of guessing its stores.
+//! [timely](is_timely), and the merge refuses it if the other client has changed locked bytes.
 
 use super::revalidate::Revalidator;
 use crate::backoff::Backoff;

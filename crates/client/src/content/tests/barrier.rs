@@ -159,14 +159,14 @@ fn regression_page_that_is_written_back_during_its_invalidation_undoes_no_remote
             rig.publish(7, b"R..");
             // The acknowledgement is still waiting for this page.
             assert_eq!(content.write_pages(fh, 0, b"..S.", false).await, Ok(4));
-            // Now its first byte may be a store that came after the remote write.
-            let late = content.write_pages(fh, 0, b".S..", false).await;
-            assert_eq!(late.unwrap_err().code, Code::Io);
             assert_eq!(content.read(fh, 0, 9).await.unwrap(), b"R.S");
-            let (kind, exclusive) = (Kind::Process, true);
-            let lock = RecordLock { owner: 1, kind, pid: 1, exclusive, start: 1, end: 2 };
-            content.services.client.locks.add(Ino(7), &lock, false);
             assert_eq!(content.write_pages(fh, 0, b".S..", false).await, Ok(4));
+            // Its first byte may be a store that came after the remote write, in a locked record.
+            let (kind, exclusive) = (Kind::Process, true);
+            let lock = RecordLock { owner: 1, kind, pid: 1, exclusive, start: 0, end: 2 };
+            content.services.client.locks.add(Ino(7), &lock, false);
+            let late = content.write_pages(fh, 0, b".T..", false).await;
+            assert_eq!(late.unwrap_err().code, Code::Io);
             assert_eq!(content.read(fh, 0, 9).await.unwrap(), b"RS.");
             // The kernel has dropped the page, so an old value is a store again.
             content.read_pages(fh, 0, 4096).await.unwrap();

@@ -2,6 +2,7 @@
 
 use super::mapped::MappedPages;
 use super::range_lock::RangeLock;
+use crate::cache::Cache;
 use crate::handover::Table;
 use crate::interrupt;
 use dfs_core::access::Credentials;
@@ -142,8 +143,8 @@ impl TokenFile {
     }
 
     /// Starts to remember the pages that the kernel receives.
-    pub(crate) fn expect_stores(&self, table: &Table) {
-        self.state().mapped.get_or_insert_with(|| MappedPages::new(self.ino, table));
+    pub(crate) fn expect_stores(&self, table: &Table, cache: &Arc<Cache>) {
+        self.state().mapped.get_or_insert_with(|| MappedPages::new(self.ino, table, cache));
     }
 
     /// A number that changes before another client can write what the tokens have covered.

@@ -3,15 +3,18 @@
 //! A store needs no token, so another client can change the rest of its page before the write-back.
 //! The token cache may have evicted the page by then.
 
+use crate::cache::{Cache, Scratch};
 use crate::content::file::merge::PAGE;
 use crate::content::file::outdated::Original;
 use crate::handover::{Key, Kind, Table};
 use dfs_core::Ino;
+use dfs_core::range::Range;
 use lru::LruCache;
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// The most pages of a file that are kept in full. Of older ones, a hash reveals any change.
+/// The most pages of a file that are kept in memory.
 const COPIES_MAX: usize = 4096;
 
 /// The pages by offset, without their unsaved stores.
@@ -20,6 +23,8 @@ pub(super) struct MappedPages {
     table: Table,
     all: BTreeMap<u64, Page>,
     copies: LruCache<u64, Vec<u8>>,
+    /// The older copies that have found room. Only those with the page's hash are valid.
+    evicted: Scratch,
 }
 
 struct Page {
@@ -30,11 +35,12 @@ struct Page {
 }
 
 impl MappedPages {
-    pub(super) fn new(ino: Ino, table: &Table) -> MappedPages {
+    pub(super) fn new(ino: Ino, table: &Table, cache: &Arc<Cache>) -> MappedPages {
         let inherited = table.keys(Kind::MappedPage, ino.0).into_iter();
         let all =
             inherited.map(|key| (key.2, Page { epoch: None, hash: table.get(key) })).collect();
-        MappedPages { ino, table: table.clone(), all, copies: LruCache::unbounded() }
+        let (copies, evicted) = (LruCache::unbounded(), Scratch::new(cache));
+        MappedPages { ino, table: table.clone(), all, copies, evicted }
     }
 
     /// Tells a successor that these pages may have been committed.
@@ -55,6 +61,9 @@ impl MappedPages {
                 && let Some((at, copy)) = self.copies.pop_lru()
             {
                 self.all.entry(at).and_modify(|page| page.hash = Some(hash(&copy)));
+                if let Err(error) = self.evicted.write(at, &copy) {
+                    tracing::debug!(ino = %self.ino, %error, "cannot keep a mapped page");
+                }
             }
         }
     }
@@ -77,7 +86,11 @@ impl MappedPages {
         let known = self.all.get(&at).and_then(|page| page.hash);
         let stored = self.table.get(Key(Kind::StoredPage, self.ino.0, at));
         if known.is_some() && ![known, stored].contains(&Some(hash(current))) {
-            return vec![Original::Unknown; PAGE];
+            let copy = self.evicted.read(Range::of_len(at, PAGE as u64)).ok();
+            return match copy.filter(|copy| stored.is_none() && Some(hash(copy)) == known) {
+                Some(copy) => copy.into_iter().map(Original::Outdated).collect(),
+                None => vec![Original::Unknown; PAGE],
+            };
         }
         if stored.is_some() {
             // The next commit replaces that hash.
@@ -111,29 +124,39 @@ fn hash(page: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
+    fn cache(limit: usize) -> (tempfile::TempDir, Arc<Cache>) {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = Cache::open(dir.path(), limit as u64).unwrap();
+        (dir, Arc::new(cache))
+    }
+
     #[test]
     fn successor_accepts_a_page_with_or_without_an_interrupted_commit() {
+        let (_dir, cache) = cache(PAGE);
         for (current, expected) in
             [(b"old", Original::Current), (b"own", Original::Current), (b"new", Original::Unknown)]
         {
             let table = Table::open(tempfile::tempfile().unwrap()).unwrap();
-            let mut killed = MappedPages::new(Ino(2), &table);
+            let mut killed = MappedPages::new(Ino(2), &table, &cache);
             killed.record(0, b"old", Some(0));
             killed.begin_commit(0, b"own");
-            let mut successor = MappedPages::new(Ino(2), &table);
+            let mut successor = MappedPages::new(Ino(2), &table, &cache);
             assert!(successor.may_be_outdated(0, 3, 0));
             assert_eq!(successor.originals(0, current)[0], expected);
         }
     }
 
     #[test]
-    fn change_of_a_page_is_detected_after_its_copy_is_evicted() {
-        let mut pages = MappedPages::new(Ino(2), &Table::default());
-        pages.record(0, b"old", Some(1));
-        assert_eq!([1, 2].map(|epoch| pages.may_be_outdated(0, 3, epoch)), [false, true]);
-        assert_eq!(pages.originals(0, b"new")[0], Original::Outdated(b'o'));
-        pages.record(PAGE as u64, &vec![0; COPIES_MAX * PAGE], Some(1));
-        assert_eq!(pages.originals(0, b"new")[0], Original::Unknown);
-        assert_eq!(pages.originals(0, b"old\0")[0], Original::Current);
+    fn regression_page_that_leaves_memory_is_kept_if_the_cache_has_room() {
+        for (limit, expected) in [(2 * PAGE, Original::Outdated(b'o')), (PAGE, Original::Unknown)] {
+            let (_dir, cache) = cache(limit);
+            let mut pages = MappedPages::new(Ino(2), &Table::default(), &cache);
+            pages.record(0, b"old", Some(1));
+            assert_eq!([1, 2].map(|epoch| pages.may_be_outdated(0, 3, epoch)), [false, true]);
+            assert_eq!(pages.originals(0, b"new")[0], Original::Outdated(b'o'));
+            pages.record(PAGE as u64, &vec![0; COPIES_MAX * PAGE], Some(1));
+            assert_eq!(pages.originals(0, b"new")[0], expected);
+            assert_eq!(pages.originals(0, b"old\0")[0], Original::Current);
+        }
     }
 }
