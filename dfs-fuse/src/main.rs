@@ -21,7 +21,7 @@ fn main() -> ExitCode {
             Ok(())
         }
         Invocation::Mount(args) if args.options.remount => remount::run(&args),
-        Invocation::Mount(args) if args.options.restart => restart::mount(*args),
+        Invocation::Mount(args) if args.options.restarts() => restart::mount(*args),
         Invocation::Mount(args) => daemon::mount(*args),
         Invocation::Unmount(args) => unmount::run(&args),
         Invocation::Caches(remove_after) => caches::run(remove_after),

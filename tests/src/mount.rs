@@ -43,6 +43,8 @@ struct Spec {
     invitation: Option<String>,
     /// Whether it has no credentials, and is a user of the server's machine.
     is_local: bool,
+    /// Whether it has `norestart`, so that a test can signal and inspect its only process.
+    is_single_process: bool,
     /// The command and arguments that start the program, if any.
     wrapper: Vec<String>,
 }
@@ -53,6 +55,7 @@ impl<'w> MountBuilder<'w> {
         let spec = Spec {
             invitation: None,
             is_local: false,
+            is_single_process: true,
             name: name.to_owned(),
             program: programs::ours("dfs-fuse"),
             source: server.source(),
@@ -126,6 +129,12 @@ impl<'w> MountBuilder<'w> {
     /// Runs the program in this directory, such as that of an earlier release.
     pub fn programs(mut self, directory: &Path) -> Self {
         self.spec.program = directory.join("dfs-fuse");
+        self.with_default_restart()
+    }
+
+    /// Leaves it to the program whether the mount has a keeper.
+    pub fn with_default_restart(mut self) -> Self {
+        self.spec.is_single_process = false;
         self
     }
 
@@ -250,6 +259,7 @@ impl Mount {
         if !has("cache_size=") {
             all.push("cache_size=1g".to_owned());
         }
+        all.extend(self.spec.is_single_process.then(|| "norestart".to_owned()));
         all.extend(logs::filter().map(|filter| format!("log={filter}")));
         // Options for all mounts of a run, such as `passthrough=off`. A test's own options override
         // them.

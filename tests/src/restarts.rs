@@ -97,13 +97,13 @@ impl Killer {
     }
 }
 
-/// Runs `body` with a mount that has `-o restart` and a plain one: as root, and then as a user.
+/// Runs `body` with a default mount and one without a keeper: as root, and then as a user.
 pub fn as_root_and_as_user(body: fn(&World, Server, [Mount; 2])) {
     for is_user in [false, true] {
         world::run(Duration::from_secs(400), move |w| {
             let (server, cache) = (w.server(), format!("cache_size={}m", sizes::CACHE_MIB));
             let other = w.mount_builder(&server, "b").option(&cache).start();
-            let builder = w.mount_builder(&server, "a").option(cache).option("restart");
+            let builder = w.mount_builder(&server, "a").option(cache).with_default_restart();
             let mount = if is_user { builder.by_user() } else { builder }.start();
             body(w, server, [mount, other]);
         });

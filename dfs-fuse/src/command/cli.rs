@@ -117,7 +117,8 @@ fn mount(mut parser: lexopt::Parser, helper: bool) -> Result<Invocation> {
         ));
     };
     let source_text = text(source)?;
-    let mut options = Options::default();
+    // The caller of a process in the foreground supervises it.
+    let mut options = Options { restart: foreground.then_some(false), ..Options::default() };
     let option_text = lists.join(",");
     options.add(&option_text, sloppy)?;
     let source = match &options.oracle {
@@ -191,6 +192,23 @@ mod tests {
 
     fn run(line: &str) -> Result<Invocation> {
         parse(line.split(' ').map(OsString::from))
+    }
+
+    #[test]
+    fn mount_outlives_its_daemon_unless_an_option_excludes_that() {
+        for (arguments, restarts) in [
+            ("-o rw", true),
+            ("-o passthrough=off,write_back=off", true),
+            ("-o norestart", false),
+            ("-o passthrough=on", false),
+            ("-o restart,passthrough=on", true),
+            ("-f", false),
+            ("-f -o restart=auto", true),
+            ("-f -o restart=auto -o write_back=on", false),
+        ] {
+            let options = mounted(&format!("dfs-fuse h:/ /mnt {arguments}")).options;
+            assert_eq!(options.restarts(), restarts, "{arguments}");
+        }
     }
 
     fn mounted(line: &str) -> MountArgs {

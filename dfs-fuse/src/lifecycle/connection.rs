@@ -42,7 +42,7 @@ impl Connection {
         let person = personal::person(args)?;
         person.iter().for_each(|person| personal::restrict(args, &shutdown.vfs, person));
         let start = || {
-            let passthrough = (options.passthrough && !options.restart).then_some(&*location.cache);
+            let passthrough = options.uses_passthrough().then_some(&*location.cache);
             let (vfs, runtime, served) =
                 (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
             apply_options(args, &vfs);
@@ -61,7 +61,7 @@ impl Connection {
             let mut sink =
                 Device::for_session(notifier, device()?, numbers.clone(), recent_inodes, path)
                     .with_events(events.clone());
-            if options.restart {
+            if options.restarts() {
                 sink.isolate(session.as_fd().as_raw_fd());
             }
             shutdown.notifier.attach(Box::new(sink))?;
@@ -120,7 +120,7 @@ impl Connection {
             for_signals.finish();
         };
         // A keeper passes its signals on, so one `killall` would count twice.
-        signals::watch_with(own.clone(), !args.options.restart, finish)
+        signals::watch_with(own.clone(), !args.options.restarts(), finish)
             .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
         tracing::info!(source = args.source_text, mountpoint = %mountpoint.display(),
             cache = %location.cache.display(), cache_bytes = location.cache_bytes, "mounted");
@@ -165,8 +165,7 @@ fn apply_options(args: &MountArgs, vfs: &Vfs) {
     if options.flags.sync || options.flags.dirsync {
         vfs.set_dirsync();
     }
-    let is_given = args.option_text.split(',').any(|word| word.trim() == "passthrough=on");
-    if !(is_given && options.passthrough) {
+    if options.passthrough != Some(true) {
         vfs.limit_passthrough_to_history();
     } else if !options.read_only {
         tracing::info!(

@@ -254,7 +254,7 @@ pub(crate) fn client_config(Plan { args, mountpoint, location }: &Plan) -> Confi
         rdwr_lease: options.rdwr_lease,
         rwlock: options.rwlock,
         threads: Threads::Many,
-        passthrough: options.passthrough && !options.restart,
+        passthrough: options.uses_passthrough(),
         lease_wait: options.lease_wait,
         description,
     }

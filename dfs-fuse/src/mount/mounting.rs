@@ -211,7 +211,7 @@ pub fn config(args: &MountArgs) -> Config {
         if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(threads());
     // The requests that a clone has read would fail when the daemon dies.
-    config.clone_fd = !options.restart;
+    config.clone_fd = !options.restarts();
     config
 }
 
@@ -256,7 +256,7 @@ mod tests {
         }
         assert_eq!(config.mount_options.len(), 10);
         assert_eq!((config.acl, config.n_threads), (SessionACL::Owner, Some(threads())));
-        let plain = super::config(&args("allow_other"));
+        let plain = super::config(&args("allow_other,norestart"));
         assert!(plain.mount_options.contains(&MountOption::RW) && plain.clone_fd);
         assert_eq!(plain.acl, SessionACL::All);
     }

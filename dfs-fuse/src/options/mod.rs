@@ -48,10 +48,10 @@ pub struct Options {
     pub rwlock: bool,
     /// `events`: raise inotify events for the changes of other clients.
     pub events: bool,
-    /// `restart`: the mount outlives its daemon.
-    pub restart: bool,
-    /// `passthrough=on|off`; also true by default, which limits it to snapshots and old trees.
-    pub passthrough: bool,
+    /// `restart` or `norestart`; see [`restarts`](Self::restarts).
+    pub restart: Option<bool>,
+    /// `passthrough=on|off`; by default it is limited to snapshots and old trees.
+    pub passthrough: Option<bool>,
     /// `lease_wait=SECONDS`.
     pub lease_wait: Duration,
     /// `allow_other` or `noallow_other`.
@@ -104,9 +104,9 @@ impl Default for Options {
             rdwr_lease: RdwrLease::Try,
             rwlock: false,
             events: false,
-            restart: false,
+            restart: None,
             multiuser: false,
-            passthrough: true,
+            passthrough: None,
             lease_wait: LEASE_WAIT_MAX,
             allow_other: None,
             log: "info".to_owned(),
@@ -120,6 +120,16 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Whether the mount outlives its daemon. By default it does, unless an option excludes that.
+    pub fn restarts(&self) -> bool {
+        self.restart.unwrap_or(!self.write_back && self.passthrough != Some(true))
+    }
+
+    /// Whether the kernel may read any file directly.
+    pub(crate) fn uses_passthrough(&self) -> bool {
+        self.passthrough != Some(false) && !self.restarts()
+    }
+
     /// The first option that differs and that a remount cannot change. A remount changes only the
     /// kernel's flags.
     pub fn differs_from(&self, other: &Options) -> Option<&'static str> {
@@ -135,8 +145,8 @@ impl Options {
             ("rdwr_lease", self.rdwr_lease == other.rdwr_lease),
             ("rwlock", self.rwlock == other.rwlock),
             ("events", self.events == other.events),
-            ("restart", self.restart == other.restart),
-            ("passthrough", self.passthrough == other.passthrough),
+            ("passthrough", self.passthrough.unwrap_or(true) == other.passthrough.unwrap_or(true)),
+            ("restart", self.restarts() == other.restarts()),
             ("lease_wait", self.lease_wait == other.lease_wait),
             ("allow_other", others(self) == others(other)),
             ("log", self.log == other.log),

@@ -50,8 +50,10 @@ sections! { |o, text|
         /// Default: a tenth of the machine's or the cgroup's memory
         "metadata_cache_size=SIZE" => value::size(text, METADATA_CACHE_MIN)?;
         /// The kernel reads large cached files directly: with `ro` all of them, otherwise those of
-        /// snapshots and old trees. Only for mounts by root. Default: snapshots and old trees
-        "passthrough=on" => o.passthrough = true, "passthrough=off" => o.passthrough = false;
+        /// snapshots and old trees. Only for mounts by root, without `restart`.
+        /// Default: snapshots and old trees
+        "passthrough=on" => o.passthrough = Some(true),
+        "passthrough=off" => o.passthrough = Some(false);
     }
     "Access" {
         /// Read-only or read-write. Default: `rw`
@@ -87,8 +89,10 @@ sections! { |o, text|
         /// killed, or fail within 5 s. Default: `fg`
         "bg" => o.background = true, "fg" => o.background = false;
         /// [Continue](../guide/mount.md#surviving-a-crash-or-an-upgrade) after a crash or an upgrade
-        /// of the daemon. Disables passthrough; not with `write_back=on`. Default: off
-        "restart" => o.restart = true;
+        /// of the daemon. `auto` does so unless `passthrough=on` or `write_back=on` is given.
+        /// Default: `restart=auto`; with `-f`, `norestart`
+        "restart" => o.restart = Some(true), "norestart" => o.restart = Some(false),
+        "restart=auto" => o.restart = None;
         /// Maximum wait for another client's lease before `EBUSY`. Default: 60 s
         "lease_wait=TIME" => o.lease_wait = value::time(text)?;
     }
