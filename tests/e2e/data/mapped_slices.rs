@@ -30,7 +30,7 @@ fn regression_disjoint_slices_that_share_pages_all_arrive() {
         for mode in MODES {
             let builder = |rank| w.mount_builder(&server, &format!("{mode}{rank}"));
             let mounts: [Mount; MOUNTS] =
-                std::array::from_fn(|rank| builder(rank).option(&format!("mode={mode}")).start());
+                std::array::from_fn(|rank| builder(rank).option(format!("mode={mode}")).start());
             create(&mounts[0], mode, MOUNTS * SLICE);
             let mut mappings = mounts.each_ref().map(|mount| map(mount, mode, MOUNTS * SLICE));
             let slices = [b'a', b'b', b'c'].map(|byte| vec![byte; SLICE]);
@@ -53,7 +53,7 @@ fn regression_conflict_in_one_page_spares_its_neighbours() {
         let server = w.server_builder().start();
         let other = w.mount(&server, "other");
         for mode in MODES {
-            let mount = w.mount_builder(&server, mode).option(&format!("mode={mode}")).start();
+            let mount = w.mount_builder(&server, mode).option(format!("mode={mode}")).start();
             create(&other, mode, LENGTH);
             let mut mapping = map(&mount, mode, LENGTH);
             let mut expected = vec![b'S'; LENGTH];
