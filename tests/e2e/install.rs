@@ -357,7 +357,7 @@ fn regression_umount_by_a_user_reports_the_unsaved_files_of_a_dead_daemon() {
         for (n, (at_mount, at_umount)) in ENVIRONMENTS.iter().enumerate() {
             let path = system.open.join(format!("home/{n}"));
             w.left().mount(&path);
-            let p = Point { path, options: "allow_other,cache_size=1g".to_owned() };
+            let p = Point { path, options: "allow_other,cache_size=1g,norestart".to_owned() };
             let (source, path, options) = (server.source(), p.path.display(), &p.options);
             let mount = format!("{user} {at_mount} dfs-fuse {source} {path} -o {options}");
             let umount = format!("{user} {at_umount} umount {path}");

@@ -117,7 +117,7 @@ fn options_cache_is_taken_over_from_an_exiting_daemon() {
         let mount = |at: &Path| {
             let mut command = Command::new(&fuse);
             command.arg(server.source()).arg(at).arg("-o");
-            command.arg(format!("cache={},cache_size=1g", cache.display()));
+            command.arg(format!("cache={},cache_size=1g,norestart", cache.display()));
             let output = shell::output_within(Duration::from_secs(60), command);
             assert!(output.status.success(), "{}", shell::describe(&output));
             let daemon = Process::find("dfs-fuse", at).expect("a daemon");
@@ -273,8 +273,9 @@ fn regression_daemon_leaves_the_callers_process_group_only_after_mounting() {
         ));
         let mut helper = shell::Running::start(command);
         wait::until_true(LIMIT, "the daemon's log", || log.exists());
-        let daemon = Process::running(helper.pid()).unwrap().children()[0];
-        w.left().process(daemon);
+        let keeper = Process::running(helper.pid()).unwrap().children()[0];
+        let daemon = wait::until(LIMIT, "the daemon", || keeper.children().pop());
+        [keeper, daemon].into_iter().for_each(|process| w.left().process(process));
         let pid = Pid::from_raw(daemon.pid());
         assert_eq!(getpgid(Some(pid)), Ok(getpgrp()));
         server.process().resume();

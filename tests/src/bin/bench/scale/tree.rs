@@ -56,7 +56,8 @@ impl Run<'_> {
         self.row(["stat", "stat, calls"], || visit(&paths, stat))?;
         self.row(["read", "read, calls"], || read_tree(&root))?;
         self.row(["shuffled", "shuffled, calls"], || visit(&shuffled, read))?;
-        let daemon = Process::find("dfs-fuse", &root).ok_or("the daemon has exited")?;
+        let mut processes = Process::find_all("dfs-fuse", &root).into_iter();
+        let daemon = processes.find(|it| it.name() == "dfs-fuse").ok_or("the daemon has exited")?;
         let memory = daemon.resident_bytes() as f64 / self.size as f64;
         self.bench.report.add(PART, "daemon memory per file", self.size, memory);
 
