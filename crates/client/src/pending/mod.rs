@@ -9,6 +9,7 @@
 //! | Module | State |
 //! |---|---|
 //! | [`creates`] | deferred creates |
+//! | [`backlog`] | the amount of closed data in flight |
 //! | [`queue`] | the changes in flight: their order, and those that a refusal cancels |
 //! | [`queue::fences`] | past refusals, for changes that reach the queue later |
 //! | [`holders`] | the programs whose changes rely on exclusive locks |
@@ -17,6 +18,7 @@
 //!
 //! Namespace changes other than file creation enter through `client/early.rs`.
 
+mod backlog;
 pub(crate) mod compat;
 pub(crate) mod creates;
 pub(crate) mod holders;
@@ -35,6 +37,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// All state about changes that the server has not confirmed or flushed.
 pub(crate) struct Pending {
+    pub(crate) backlog: Mutex<backlog::Backlog>,
     pub(crate) creates: creates::Creates,
     pub(crate) holders: holders::Holders,
     pub(crate) queue: Arc<queue::Queue>,
@@ -55,6 +58,7 @@ impl Pending {
         let is_synchronous = table.get::<()>(Kind::Dirsync.only()).is_some().into();
         let queue = Arc::new(queue::Queue::new(table));
         Pending {
+            backlog: Mutex::default(),
             creates: creates::Creates::new(&queue),
             holders: holders::Holders::new(&queue),
             queue,

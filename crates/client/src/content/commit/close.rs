@@ -18,12 +18,14 @@ impl Committer {
         let client = &self.services.client;
         let Ok(handle) = self.services.files.handles.get(fh) else { return CommitPurpose::Show };
         let (ino, uid) = (handle.file.ino, handle.creds.uid);
+        let (now, bytes) = (client.clock.now(), handle.file.view().working.dirty_bytes());
         let enough = direct_send::is_allowed()
             && client.pending.creates.has(ino)
             // A soft mount can time out.
             && client.config.patience == RetryPolicy::Hard
             && client.session.lease_left().is_some()
-            && client.pending.creates.has_room(self.services.client.clock.now());
+            && client.pending.creates.has_room(now)
+            && (bytes == 0 || client.pending.backlog.lock().admits(now, bytes));
         if !enough {
             return CommitPurpose::Show;
         }
@@ -42,8 +44,11 @@ impl Committer {
         let (committer, file, task_sent) =
             (self.services.dispatcher.retain(self), Arc::clone(file), sent.clone());
         file.lock().closing += 1;
+        let bytes = file.view().working.dirty_bytes();
+        self.services.client.pending.backlog.lock().sent(bytes);
         let task = direct_send::begin(&self.services.client.runtime, async move {
-            let result = work.await;
+            let (result, client) = (work.await, &committer.services.client);
+            client.pending.backlog.lock().answered(client.clock.now(), bytes);
             let is_last = {
                 let mut state = file.lock();
                 state.closing -= 1;
@@ -51,7 +56,7 @@ impl Committer {
             };
             if task_sent.is_set() {
                 if let Err(error) = &result {
-                    tracing::warn!(path = committer.services.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
+                    tracing::warn!(path = client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
                 }
                 if is_last {
                     committer.clean_up_closed(&file);
