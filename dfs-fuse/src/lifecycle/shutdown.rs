@@ -109,6 +109,11 @@ impl Shutdown {
                 let _ = sender.send(());
             });
             let saved = self.wait_for(&receiver);
+            if (!saved || !self.vfs.unsaved().is_empty())
+                && let Err(error) = self.vfs.seal_cache()
+            {
+                tracing::error!(%error, "a reboot will move unsaved data to the recovery area");
+            }
             let left = self.describe_unsaved(saved);
             match &left {
                 None => tracing::info!("unmounted"),

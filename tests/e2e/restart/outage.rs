@@ -3,6 +3,7 @@
 use super::{LIMIT, STEP, is_locked, mounts, open};
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
+use dfs_tests::relay::Relay;
 use dfs_tests::restarts::Keeper;
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
@@ -219,5 +220,31 @@ fn regression_write_that_times_out_during_a_takeover_is_not_readable() {
         wait::until_true(STEP, "the takeover", || fs::create_dir_all(a.at("d")).is_ok());
         file.read_exact_at(&mut read, 0).unwrap();
         assert_eq!(&read, b"old");
+    });
+}
+
+#[test]
+fn regression_offline_shutdown_keeps_changes_over_a_reboot() {
+    world::run(LIMIT, |w| {
+        w.lengthen_deadlines();
+        let server = w.server();
+        let relay = Relay::to(server.address());
+        let mut a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
+        shell::script(STEP, a.path(), "mkdir p; cd p; echo text | tee a b notes >draft; sync . *");
+        let notes = open(&a.at("p/notes"));
+        relay.cut();
+        notes.write_all_at(b"idea", 0).unwrap();
+        fs::rename(a.at("p/draft"), a.at("p/final")).unwrap();
+        a.daemon().signal(Signal::SIGTERM);
+        wait::until_true(LIMIT, "the daemon's exit", || !a.daemon().is_alive());
+        drop(notes);
+        relay.silence();
+        let random = "/proc/sys/kernel/random";
+        let reboot = format!("cat {random}/uuid >boot; mount --bind boot {random}/boot_id");
+        shell::script(STEP, w.dir(), &reboot);
+        a.again();
+        let b = w.mount(&server, "b");
+        wait::until_true(LIMIT, "the data", || fs::read(b.at("p/notes")).unwrap() == b"idea\n");
+        assert!(b.at("p/final").exists() && !b.at("p/draft").exists());
     });
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! lock                  held while a daemon uses the directory
 //! uuid                  of this mount, 32 hexadecimal digits
+//! continuity            extends a boot ID over a reboot (continuity.rs)
 //! index.db              versions and checksums of clean data
 //! data/XX/<ino>         working files; XX are the last two digits
 //! unsaved/<ino>         journals of unsaved work; an empty one means none
@@ -16,8 +17,8 @@
 //! recovered/            the recovery area
 //! ```
 
-use super::descriptors;
 use super::disk::{self, io_error};
+use super::{continuity, descriptors};
 use dfs_core::{Code, FsError, Ino, Result};
 use parking_lot::Mutex;
 use rand::TryRng;
@@ -30,7 +31,8 @@ use std::time::{Duration, Instant};
 /// The subdirectories that always exist.
 const DIRECTORIES: [&str; 5] = ["data", "fresh", "unsaved", "mapped", "recovered"];
 /// The other entries of a client or its daemon, of any release.
-const OTHER_ENTRIES: [&str; 11] = [
+const OTHER_ENTRIES: [&str; 12] = [
+    continuity::FILE,
     "deferred",
     "index.db",
     "lock",
@@ -109,7 +111,7 @@ impl CacheDir {
             root: root.to_owned(),
             uuid,
             verifier: random_id()?,
-            boot: boot_id()?,
+            boot: continuity::open(root, boot_id()?)?,
             lock: Mutex::new(lock),
             displaced: AtomicBool::new(false),
         })
@@ -125,7 +127,7 @@ impl CacheDir {
         self.verifier
     }
 
-    /// The machine's boot ID.
+    /// The boot ID in the journals; see [`continuity`].
     pub fn boot(&self) -> [u8; 16] {
         self.boot
     }

@@ -8,6 +8,7 @@
 //! calls the [`Cache`].
 
 mod compat;
+mod continuity;
 mod descriptors;
 mod directory;
 mod disk;
@@ -292,6 +293,12 @@ impl Cache {
     pub fn remove(&self, ino: Ino) -> Result<()> {
         self.files.lock().pins.remove(ino);
         self.retire(ino)
+    }
+
+    /// Flushes the cache, so that its unsaved work stays valid after a reboot. Nothing new may be
+    /// written afterwards.
+    pub(crate) fn seal(&self) -> Result<()> {
+        continuity::seal(self.shared.directory.root(), self.boot())
     }
 
     /// Like [`remove`](Self::remove), but keeps the pin. Users of the working file can still read it.

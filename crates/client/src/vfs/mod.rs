@@ -217,6 +217,12 @@ impl Vfs {
         }
     }
 
+    /// Keeps what a shutdown has left unsaved for the next mount, even after a reboot. Blocks until
+    /// the cache is on disk. Errors: those of the cache's file system.
+    pub fn seal_cache(&self) -> Result<()> {
+        self.content.services.cache.seal()
+    }
+
     /// Whether the server is believed to be unreachable.
     pub fn is_unreachable(&self) -> bool {
         self.client.is_unreachable()
