@@ -229,6 +229,7 @@ replies!(
     WhoHasRep,
     LocksRep,
     BreakLocksRep,
+    DropSessionRep,
     NodeRep,
     UnlockFileRep,
     ListRep,

@@ -23,6 +23,7 @@ pub fn session(info: &SessionInfo) -> Value {
         "state": info.state,
         "promises": info.promises,
         "unacked": info.unacked,
+        "recovered": info.recovered,
         "client": info.description,
     })
 }

@@ -49,7 +49,7 @@ fn reencode(name: &str, bytes: &[u8]) -> Vec<u8> {
         ConfigureHistoryReq FileVersion HistoryStatusRep HistoryStatusReq PurgeRep PurgeReq RestoreRep RestoreReq RetainedByUser
         ScheduleInfo ScheduleReq SnapshotInfo SnapshotReq SnapshotsRep TrashEntry TrashRep TrashReq VersionsRep VersionsReq
         EntryUsage QuotaInfo QuotasChanged QuotasRep QuotasReq SetQuotaReq UsageRep UsageReq
-        BreakLocksRep BreakLocksReq
+        BreakLocksRep BreakLocksReq DropSessionRep DropSessionReq
         ProbeStoresRep ProbeStoresReq StoreWait
         CommitRangesReq ReturnedLockRight
         Cursor HistoryRep HistoryReq

@@ -2,6 +2,7 @@
 //!
 //! The guaranteed term is a constant, so tests that act within it keep their files in memory.
 
+mod dropped;
 mod stopped;
 
 use dfs_tests::load;

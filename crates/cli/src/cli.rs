@@ -4,6 +4,7 @@ use crate::args::Table;
 use crate::backup::{Backup, Restore};
 use crate::command::cache::Cache;
 use crate::command::cat::Cat;
+use crate::command::clients::Clients;
 use crate::command::health::Health;
 use crate::command::history::History;
 use crate::command::history::snapshot::Snapshot;
@@ -140,8 +141,8 @@ pub enum Command {
     Cache(Cache),
     /// List, restore or discard data that a mount could not save
     Recovered(Recovered),
-    /// List the clients that have the file system mounted
-    Clients(Table),
+    /// List the clients that have the file system mounted, or drop a dead one
+    Clients(Clients),
     /// List write leases and the number of clients waiting for each
     Leases(ListArgs),
     /// List record locks and persistent locks, or break a persistent lock

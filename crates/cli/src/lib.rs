@@ -24,8 +24,8 @@ use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use command::history::{self, snapshot, trash, versions};
 use command::{
-    cache, cat, health, holders, login, ls, maintenance, manual, names, permissions, quota,
-    recovered, space, stat, status, stores, sync, top, transfer, watch, who_has, why,
+    cache, cat, clients, health, holders, login, ls, maintenance, manual, names, permissions,
+    quota, recovered, space, stat, status, stores, sync, top, transfer, watch, who_has, why,
 };
 use dfs_core::text::{quote, quote_path};
 use dfs_paths::address::Source;
@@ -200,7 +200,7 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: ServerChoice) ->
         Command::Why(args) => Box::pin(why::run(args, of)).await,
         Command::Cache(args) => Box::pin(cache::run(args, of)).await,
         Command::Recovered(args) => Box::pin(recovered::run(here, args, of)).await,
-        Command::Clients(table) => status::clients(&client().await?, *table).await,
+        Command::Clients(args) => clients::run(&client().await?, args).await,
         Command::Leases(args) => holders::leases(&client().await?, here, args).await,
         Command::Locks(args) => command::locks::run(&client().await?, here, args).await,
         Command::Stores(args) => stores::run(&client().await?, args).await,

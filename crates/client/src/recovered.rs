@@ -2,8 +2,7 @@
 //!
 //! Each entry is a sparse data file (the cached base merged with the unsaved bytes) and a
 //! plain-text manifest. The data file is the renamed working file, so saving needs no space.
-//! Entries are removed oldest first, only when the area is full and they are older than the
-//! configured age. If that is not enough, the work stays in the cache.
+//! Only the user removes entries. If the area is full, the work stays in the cache.
 
 use crate::cache::{
     PreservedWork, Unusable, WorkingFile, allocated, io_error, make_dir, remove_file, replace,
@@ -16,14 +15,11 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// First line of a manifest.
 const TITLE: &str = "dfs recovered file 1";
 /// Default size limit for all entries.
 pub const RECOVERED_LIMIT: u64 = 10 * 1024 * 1024 * 1024;
-/// Default minimum age at which an entry may be removed.
-pub const RECOVERED_AGE_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum entries per inode and second.
 const NAME_TRIES: u32 = 10_000;
 
@@ -83,7 +79,6 @@ pub struct Entry {
 pub struct RecoveryArea {
     dir: PathBuf,
     limit: u64,
-    age_min: Duration,
     /// The entries that were saved through this value or its clones.
     added: Arc<Mutex<Vec<String>>>,
 }
@@ -91,14 +86,9 @@ pub struct RecoveryArea {
 impl RecoveryArea {
     /// Opens or creates the area in `dir`, limited to `limit_bytes` on disk. Entries left
     /// incomplete by a crash are removed; their work is still in the cache.
-    pub fn open(dir: &Path, limit_bytes: u64, age_min: Duration) -> Result<RecoveryArea> {
+    pub fn open(dir: &Path, limit_bytes: u64) -> Result<RecoveryArea> {
         make_dir(dir)?;
-        let area = RecoveryArea {
-            dir: dir.to_owned(),
-            limit: limit_bytes,
-            age_min,
-            added: Arc::default(),
-        };
+        let area = RecoveryArea { dir: dir.to_owned(), limit: limit_bytes, added: Arc::default() };
         for name in area.names("data")? {
             let is_whole = match area.data_path(&name).metadata() {
                 // A second link means that the working file was not replaced yet.
@@ -114,8 +104,7 @@ impl RecoveryArea {
 
     /// Opens the area for inspection while a daemon may use it. Nothing is created or cleaned up.
     pub fn of(dir: &Path) -> RecoveryArea {
-        let (limit, age_min) = (RECOVERED_LIMIT, RECOVERED_AGE_MIN);
-        RecoveryArea { dir: dir.to_owned(), limit, age_min, added: Arc::default() }
+        RecoveryArea { dir: dir.to_owned(), limit: RECOVERED_LIMIT, added: Arc::default() }
     }
 
     /// Moves the unsaved work of `file` here. The working file continues, empty, with version `ver`
@@ -124,7 +113,7 @@ impl RecoveryArea {
     /// Errors: `NoSpace` if the area is full, in which case the work stays in the cache; those of
     /// the cache's file system.
     pub fn save(&self, file: &WorkingFile, meta: Meta, ver: u64, size: u64) -> Result<Entry> {
-        self.make_room(file.disk_bytes(), meta.time)?;
+        self.check_room(file.disk_bytes())?;
         let (name, aside) = self.link(file, meta.time)?;
         let entry = Entry {
             ino: file.ino(),
@@ -296,28 +285,18 @@ impl RecoveryArea {
         Err(FsError::new(Code::Exists, "too many recovered files of one inode"))
     }
 
-    /// Removes old entries until `bytes` more fit.
-    fn make_room(&self, bytes: u64, now: Timestamp) -> Result<()> {
+    /// Fails with `NoSpace` unless `bytes` more fit.
+    fn check_room(&self, bytes: u64) -> Result<()> {
         let entries = self.list()?;
         let size = |entry: &Entry| {
             let path = self.data_path(&entry.name);
             let data = File::open(&path).and_then(|file| allocated(&file));
             data.map_err(|e| io_error("inspect", &path, &e))
         };
-        let sizes = entries.iter().map(size).collect::<Result<Vec<u64>>>()?;
-        let mut left = (sizes.iter().sum::<u64>() + bytes).saturating_sub(self.limit);
-        let age_min = self.age_min.as_nanos() as i128;
-        let mut old = Vec::new();
-        for (entry, size) in entries.iter().zip(sizes) {
-            if left > 0 && now.as_nanos() - entry.meta.time.as_nanos() >= age_min {
-                left = left.saturating_sub(size);
-                old.push(entry);
-            }
+        match entries.iter().map(size).sum::<Result<u64>>()? + bytes <= self.limit {
+            true => Ok(()),
+            false => Err(FsError::new(Code::NoSpace, "the recovery area is full")),
         }
-        if left > 0 {
-            return Err(FsError::new(Code::NoSpace, "the recovery area is full"));
-        }
-        old.into_iter().try_for_each(|entry| self.remove(&entry.name))
     }
 }
 

@@ -57,9 +57,10 @@ const OF_SERVERS: [&str; 6] = [
     "/dfs.v1.Auth/WhoAmI",
 ];
 /// Calls that make changes outside file permissions; refused for read-only members.
-const CHANGES: [&str; 10] = [
+const CHANGES: [&str; 11] = [
     "/dfs.v1.Admin/BreakLocks",
     "/dfs.v1.Admin/Collect",
+    "/dfs.v1.Admin/DropSession",
     "/dfs.v1.Auth/Invite",
     "/dfs.v1.Auth/Revoke",
     "/dfs.v1.Care/Clean",

@@ -1,6 +1,7 @@
 //! The server's part of `dfs health`. To add a check, write a function and add it to [`CHECKS`]:
 //! the command prints whatever the server reports, and metrics and alerts cover it too.
 
+mod mounts;
 mod outcomes;
 mod probes;
 mod stores;
@@ -62,6 +63,7 @@ const CHECKS: &[Check] = &[
     collection,
     quotas,
     snapshots,
+    mounts::recovery_areas,
     timers,
 ];
 /// The checks whose failure makes calls wait or fail.

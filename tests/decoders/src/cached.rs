@@ -9,7 +9,6 @@ use dfs_core::{Fence, Ino, Result as Checked};
 use dfs_proto::v1::CommitReq;
 use prost::Message;
 use std::path::Path;
-use std::time::Duration;
 
 const FILE: Ino = Ino(7);
 /// Paths of the journal and the data of `FILE`, relative to the cache directory.
@@ -185,7 +184,7 @@ pub const MANIFEST: Decoder = Decoder {
         let mut text = Vec::new();
         let saved = cache(work_dir.path(), SIZE, |cache| {
             work(cache)?;
-            let area = RecoveryArea::open(recovered.path(), ROOM, Duration::ZERO)?;
+            let area = RecoveryArea::open(recovered.path(), ROOM)?;
             let (path, reason) = (b"/a\n\xff".to_vec(), "the file is gone".to_owned());
             let meta = Meta { path, uid: 5, reason, time: Timestamp { seconds: -5, nanos: 7 } };
             let entry = area.save(&*cache.open_file(FILE, 3, 0)?, meta, 4, 0)?;

@@ -2,6 +2,7 @@
 
 pub mod cache;
 pub mod cat;
+pub mod clients;
 pub mod health;
 pub mod history;
 pub mod holders;

@@ -1,4 +1,4 @@
-//! `dfs status` and `dfs clients`
+//! `dfs status`
 
 mod mount;
 
@@ -9,7 +9,7 @@ use crate::same_server::{select_mounts, server_to_query};
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
-use dfs_paths::output::{Left, Output, Right};
+use dfs_paths::output::{Left, Output};
 use dfs_paths::{row, text};
 use dfs_proto::json::{self, durability};
 use dfs_proto::v1::{MountStatusReq, StatusRep};
@@ -104,25 +104,4 @@ fn rows(server: &str, Replies { status, clients, blocker }: &Replies) -> Vec<Vec
     ];
     rows.extend(clients.map(|clients| row!["clients", clients.to_string()]));
     rows
-}
-
-/// Lists the clients.
-pub async fn clients(client: &Client, table: Table) -> Result<()> {
-    let sessions = client.admin().sessions().await?;
-    let mut out = Output::default();
-    if table.json {
-        return out.json(&sessions.iter().map(json::session).collect());
-    }
-    let mut rows = vec![row!["SESSION", "STATE", "PROMISES", "UNACKED", "CLIENT"]];
-    for session in &sessions {
-        rows.push(row![
-            session.sid.to_string(),
-            session.state.as_str(),
-            session.promises.to_string(),
-            session.unacked.to_string(),
-            out.name(session.description.as_bytes()),
-        ]);
-    }
-    out.table(&[Right, Left, Right, Right, Left], &rows)?;
-    out.flush()
 }

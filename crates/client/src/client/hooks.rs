@@ -39,6 +39,10 @@ pub trait ContentHooks: Send + Sync {
     fn open_files(&self) -> Vec<Ino> {
         Vec::new()
     }
+    /// The number of entries in the recovery area.
+    fn recovery_count(&self) -> u32 {
+        0
+    }
     /// The promise on `ino` is about to end. The acknowledgement waits for the result, if any.
     fn before_change(&self, _ino: Ino) -> Option<BoxFuture<'static, ()>> {
         None

@@ -30,6 +30,10 @@ impl ContentHooks for Content {
         files.filter(|file| file.lock().open > 0).map(|file| file.ino).collect()
     }
 
+    fn recovery_count(&self) -> u32 {
+        self.rescuer.recovered.count()
+    }
+
     fn before_change(&self, ino: Ino) -> Option<BoxFuture<'static, ()>> {
         mappings::before_change(&self.services, ino)
     }

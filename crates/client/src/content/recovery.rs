@@ -22,7 +22,7 @@ use crate::cache::Cache;
 use crate::client::Client;
 use crate::handover::{Kind, Loss};
 use crate::pending::replay::OwnCommits;
-use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
+use crate::recovered::{RECOVERED_LIMIT, RecoveryArea};
 use dfs_core::Result;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -52,7 +52,7 @@ impl Content {
 
     /// Creates the content layer and attaches it to the client. Runs step 4.
     pub(super) fn attach(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
-        let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN)?;
+        let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT)?;
         for work in cache.take_unusable() {
             client.table().record_loss(Some(work.ino), Loss::Writes);
             area.quarantine(&work, client.clock.wall())?;

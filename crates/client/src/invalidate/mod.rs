@@ -217,6 +217,10 @@ impl Events for Client {
             .concat()
     }
 
+    fn recovery_count(&self) -> u32 {
+        self.hooks().map_or(0, |hooks| hooks.recovery_count())
+    }
+
     fn takeover(&self) -> Option<v1::Takeover> {
         self.succession.kept()
     }

@@ -26,7 +26,7 @@ struct Setup {
 fn setup(limit: u64) -> Setup {
     let dir = tempfile::tempdir().unwrap();
     let cache = Cache::open(&dir.path().join("cache"), u64::MAX / 2).unwrap();
-    let area = RecoveryArea::open(&cache.recovered_dir(), limit, RECOVERED_AGE_MIN).unwrap();
+    let area = RecoveryArea::open(&cache.recovered_dir(), limit).unwrap();
     Setup { _dir: dir, cache, area }
 }
 
@@ -68,12 +68,12 @@ fn recovered_area_that_is_full_leaves_the_work_where_it_is() {
     let Setup { _dir, cache, area } = setup(150_000);
     let first = area.save(&worked_on(&cache), meta(0), 7, 300_000).unwrap();
     let file = worked_on(&cache);
-    let refused = area.save(&file, meta(6 * DAY), 7, 300_000).unwrap_err();
+    let refused = area.save(&file, meta(1000 * DAY), 7, 300_000).unwrap_err();
     assert_eq!(refused.code, Code::NoSpace);
     assert!(file.has_work());
-    assert_eq!(area.list().unwrap(), [first]);
-    // Old enough to be removed.
-    let second = area.save(&file, meta(7 * DAY), 7, 300_000).unwrap();
+    assert_eq!(area.list().unwrap(), std::slice::from_ref(&first));
+    area.remove(&first.name).unwrap();
+    let second = area.save(&file, meta(1000 * DAY), 7, 300_000).unwrap();
     assert_eq!(area.list().unwrap(), [second]);
 }
 
@@ -83,8 +83,7 @@ fn recovered_entry_that_was_interrupted_is_removed_and_its_work_is_not() {
     let file = worked_on(&cache);
     let (name, _) = area.link(&file, meta(0).time).unwrap();
     assert!(area.data_path(&name).exists());
-    let area =
-        RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN).unwrap();
+    let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT).unwrap();
     assert!(!area.data_path(&name).exists());
     assert!(file.has_work());
     assert_eq!(file.read_dirty(&[Range::new(100_000, 100_010)]).unwrap(), [2; 10]);

@@ -418,7 +418,8 @@ impl<'a> Stream<'a> {
         self.next_renewal = now + third;
         self.renewals.push_back((now, self.session.clock.steady_nanos()));
         self.session.outbox.renewal_sent();
-        let renew = v1::Renew { send_time_ms: now.0.as_millis() as u64 };
+        let recovered = self.session.events().map_or(0, |events| events.recovery_count());
+        let renew = v1::Renew { send_time_ms: now.0.as_millis() as u64, recovered };
         waiting.push_back(v1::FromClient { kind: Some(Say::Renew(renew)) });
         Ok(())
     }

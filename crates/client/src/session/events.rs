@@ -50,6 +50,10 @@ pub trait Events: Send + Sync {
     fn open_inodes(&self) -> Vec<Ino> {
         Vec::new()
     }
+    /// The number of entries in the recovery area.
+    fn recovery_count(&self) -> u32 {
+        0
+    }
     /// The server does not have these content versions.
     fn versions_lost(&self, _lost: &RangeSet) {}
     /// The server has accepted a control stream.

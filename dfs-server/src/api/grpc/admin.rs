@@ -6,7 +6,7 @@ use crate::nameserver::locks::list::LockTypes;
 use crate::paths::Place;
 use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::page::{Key, Page, PageRequest};
-use dfs_core::{Code, FsError, Ino};
+use dfs_core::{Code, FsError, Ino, SessionId};
 use dfs_proto::call::Reply;
 use dfs_proto::status;
 use dfs_proto::v1::admin_server::Admin;
@@ -52,6 +52,18 @@ impl Admin for Services {
 
     async fn break_locks(&self, req: Request<BreakLocksReq>) -> Answer<BreakLocksRep> {
         self.answer("break_locks", NOBODY, self.break_and_audit(req.into_inner())).await
+    }
+
+    async fn drop_session(&self, req: Request<DropSessionReq>) -> Answer<DropSessionRep> {
+        self.answer("drop_session", NOBODY, async {
+            let sid = SessionId(req.into_inner().sid);
+            let description = self.server.sessions.drop_lapsed(sid).await?;
+            if let Some(security) = &self.security {
+                security.audit().note("drop-client", self.peer.name(), &description);
+            }
+            Ok(DropSessionRep { fail: None, description })
+        })
+        .await
     }
 
     async fn status(&self, _: Request<StatusReq>) -> Answer<StatusRep> {

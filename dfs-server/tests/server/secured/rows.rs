@@ -153,7 +153,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Admin.Sessions" | "Admin.Grants" | "Admin.Locks" | "Admin.Collect" | "Admin.WhoHas"
         | "Admin.Traffic" | "Care.Check" | "Care.Backup" | "Care.Clean" | "Auth.Invite"
         | "Auth.Members" | "Auth.Revoke" => (Vec::new(), all),
-        "Admin.BreakLocks" => (Vec::new(), all),
+        "Admin.BreakLocks" | "Admin.DropSession" => (Vec::new(), all),
         // For operators and other servers.
         "NameServer.DoCreate"
         | "NameServer.DoDelete"

@@ -193,7 +193,7 @@ impl Rig {
             metrics,
             session,
         });
-        let area = RecoveryArea::open(&cache.recovered_dir(), 1 << 30, Duration::ZERO).unwrap();
+        let area = RecoveryArea::open(&cache.recovered_dir(), 1 << 30).unwrap();
         let content = Content::new(Arc::clone(&client), cache, Arc::new(area));
         client.set_hooks(Arc::<Content>::clone(&content) as Arc<dyn ContentHooks>);
         let events = Arc::downgrade(&client);

@@ -8,7 +8,7 @@ use crate::nameserver::state::outbox::Message;
 use crate::storage::metadata::Durability;
 use dfs_core::callback::{self, Key};
 use dfs_core::identity::FileSystemId;
-use dfs_core::session::{Effect, Event, LostItem};
+use dfs_core::session::{CloseReason, Effect, Event, LostItem, State as SessionState};
 use dfs_core::{
     BootTime, Code, FsError, GrantId, Ino, Result, Seq, SessionId, grant, limits, negotiate,
 };
@@ -207,6 +207,10 @@ impl Sessions {
                             blocked_on: blocked_on.unwrap_or(0),
                         };
                         machines.outboxes.send(sid, from_server::Kind::RenewAck(ack));
+                        match renew.recovered {
+                            0 => machines.recovery_counts.remove(&sid),
+                            count => machines.recovery_counts.insert(sid, count),
+                        };
                         // A renewal follows all earlier messages of the client.
                         machines.after_contact(now);
                         Ok(())
@@ -269,6 +273,23 @@ impl Sessions {
             machines.session(self.state.clock.now(), Event::Close { sid: caller.sid });
         }
         self.state.journal_settled().await
+    }
+
+    /// Ends a lapsed session for an administrator, and returns its description once that is
+    /// journaled. A client with a lease could go on serving its cache.
+    pub async fn drop_lapsed(&self, sid: SessionId) -> Result<String> {
+        let description = {
+            let (now, mut machines) = (self.state.clock.now(), self.state.lock());
+            match machines.sessions.state(sid) {
+                Some(SessionState::Courtesy { .. }) => {}
+                Some(_) => fail!(Busy, "it is connected, or was within its session lease"),
+                None => fail!(NotFound, "there is no such session"),
+            }
+            let description = machines.sessions.description(sid).unwrap_or_default().to_owned();
+            machines.session(now, Event::Expire { sid, reason: CloseReason::Administrator });
+            description
+        };
+        self.state.journal_settled().await.map(|()| description)
     }
 
     /// Ends every control stream, when the server stops.

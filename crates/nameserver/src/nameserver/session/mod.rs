@@ -45,6 +45,11 @@ impl Sessions {
         page.select(sessions.map(|s| ((s.sid.0, 0), session_to(&machines, &s))), wire_size)
     }
 
+    /// The number of entries in each recovery area that has any.
+    pub fn recovery_counts(&self) -> Vec<u32> {
+        self.state.lock().recovery_counts.values().copied().collect()
+    }
+
     /// Whether the client ID of a session starts with `tag`.
     pub fn has_client(&self, sid: SessionId, tag: &[u8]) -> bool {
         self.state.lock().rows.get(&sid).is_some_and(|row| row.uuid.starts_with(tag))
@@ -63,5 +68,6 @@ fn session_to(machines: &Machines, session: &SessionInfo<'_>) -> v1::SessionInfo
         description: session.description.into(),
         promises: machines.hub.promises(session.sid) as u64,
         unacked: machines.hub.unacked(session.sid) as u64,
+        recovered: machines.recovery_counts.get(&session.sid).copied().unwrap_or(0),
     }
 }

@@ -61,6 +61,8 @@ pub struct Machines {
     pub absences: Absences,
     /// The latest lapse of each session.
     pub lapses: Lapses,
+    /// The number of entries in each session's recovery area, unless that is empty.
+    pub(crate) recovery_counts: HashMap<SessionId, u32>,
     /// Operations in flight, for duplicate detection.
     pub replay: Replay,
     /// Outgoing message queues of the clients.
@@ -118,6 +120,7 @@ impl Machines {
             delegations: DelegationTable::default(),
             absences: Absences::default(),
             lapses: Lapses::default(),
+            recovery_counts: HashMap::new(),
             replay: Replay::default(),
             outboxes: Outboxes::default(),
             feed: Arc::default(),

@@ -3,12 +3,13 @@
 use super::{Admin, admin_reply};
 use crate::client::connection::decode;
 use crate::client::with_grace_retries;
-use crate::failure::{Context, Result};
+use crate::failure::{Context, Failure, Result};
 use crate::path::TreePath;
+use dfs_core::Code;
 use dfs_proto::status::to_error;
 use dfs_proto::v1::{
-    Cursor, GrantInfo, GrantsReq, LockInfo, LocksReq, SessionInfo, SessionsReq, WhoHasRep,
-    WhoHasReq,
+    Cursor, DropSessionReq, GrantInfo, GrantsReq, LockInfo, LocksReq, SessionInfo, SessionsReq,
+    WhoHasRep, WhoHasReq,
 };
 use tonic::Status;
 
@@ -24,6 +25,17 @@ impl Admin<'_> {
             Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(None),
             shown => shown.map(Some).map_err(|s| to_error(&s)).about("server"),
         }
+    }
+
+    /// Ends the session of an unreachable client, and returns its description.
+    pub async fn drop_session(&self, sid: u64) -> Result<String> {
+        let reply = decode(self.service().drop_session(DropSessionReq { sid }).await);
+        let subject = format!("session {sid}");
+        reply.map(|reply| reply.description).map_err(|error| match error.code {
+            Code::Busy | Code::NotFound => Failure::new(subject, &error.message)
+                .hint("only a session that `dfs clients` shows as `courtesy` can be dropped"),
+            _ => Failure::of_server(subject, &error),
+        })
     }
 
     async fn all_sessions(&self) -> Result<Vec<SessionInfo>, Status> {

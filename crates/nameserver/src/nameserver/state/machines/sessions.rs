@@ -59,6 +59,7 @@ impl Machines {
                 self.delegations.forget(sid);
                 self.absences.forget(sid);
                 self.lapses.forget(sid);
+                self.recovery_counts.remove(&sid);
                 self.replay.forget(sid);
                 self.outboxes.close(sid);
             }
