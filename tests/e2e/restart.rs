@@ -191,7 +191,7 @@ fn failed_upgrade_leaves_the_mount_with_the_previous_program() {
         }
         file.sync_all().unwrap();
         assert_eq!(fs::read(b.at("f")).unwrap(), b"xx");
-        assert!(shell::describe(&Keeper::of(&b).upgrade(None)).contains("-o restart"));
+        assert!(shell::describe(&Keeper::of(&b).upgrade(None)).contains("no keeper"));
         let (_, output) = w.mount_builder(&server, "c").option("restart,write_back=on").attempt();
         assert!(shell::describe(&output).contains("excludes 'write_back=on'"));
     });

@@ -20,7 +20,7 @@ precede /DIR. The default port is 7440.
 Arguments:
   -o, --options OPTIONS  options separated by commas, see below
   -f, --foreground       stay in the foreground and log to stderr
-  --upgrade              move a mount with -o restart to this program, or to PROGRAM
+  --upgrade              move a running mount to this program, or to PROGRAM
   --caches               list unused caches in the default directory; with --remove DAYS, remove
                          those unused for that long, unless they may hold unsaved data
   --install-helpers      create the helper links in /sbin for mount(8) and umount(8)

@@ -108,11 +108,16 @@ impl Shutdown {
                 vfs.shutdown().await;
                 let _ = sender.send(());
             });
-            let saved = self.wait_for(&receiver);
-            if (!saved || !self.vfs.unsaved().is_empty())
-                && let Err(error) = self.vfs.seal_cache()
-            {
-                tracing::error!(%error, "a reboot will move unsaved data to the recovery area");
+            // The user may not wait for the timeout, so the cache is sealed before it too.
+            let sealed = Once::new();
+            let saved = self.wait_for(&receiver, || {
+                sealed.call_once(|| {
+                    self.seal_cache();
+                    tracing::warn!("waiting for the server; the next mount can save the rest");
+                });
+            });
+            if sealed.is_completed() || !saved || !self.vfs.unsaved().is_empty() {
+                self.seal_cache();
             }
             let left = self.describe_unsaved(saved);
             match &left {
@@ -124,17 +129,24 @@ impl Shutdown {
         });
     }
 
-    /// Waits for the client to shut down, and returns false on timeout. Reports unsaved files to
-    /// umount while the server is unreachable.
-    fn wait_for(&self, receiver: &Receiver<()>) -> bool {
+    fn seal_cache(&self) {
+        if let Err(error) = self.vfs.seal_cache() {
+            tracing::error!(%error, "a reboot will move unsaved data to the recovery area");
+        }
+    }
+
+    /// Waits for the client to shut down, and returns false on timeout. While the server is
+    /// unreachable, calls `offline` and reports unsaved files to umount.
+    fn wait_for(&self, receiver: &Receiver<()>, offline: impl Fn()) -> bool {
         let began = Instant::now();
         let mut silent_since = began;
         loop {
             if receiver.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return true;
             }
-            if !self.vfs.is_unreachable() {
-                silent_since = Instant::now();
+            match self.vfs.is_unreachable() {
+                true => offline(),
+                false => silent_since = Instant::now(),
             }
             if silent_since.elapsed() >= SILENCE_MAX || began.elapsed() >= SAVING_MAX {
                 return false;
@@ -151,14 +163,13 @@ impl Shutdown {
     fn describe_unsaved(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
         let why = if self.vfs.is_unreachable() { "the server does not answer; " } else { "" };
-        let lost = |what| {
-            format!(
-                "{what}: {why}they are lost if the daemon is stopped before the server has them"
-            )
-        };
-        let pages = self.vfs.has_write_backs().then(|| lost("stores through a mapping"));
+        let pages = self.vfs.has_write_backs().then(|| {
+            let fate = "they are lost if the daemon is stopped before the server has them";
+            format!("stores through a mapping: {why}{fate}")
+        });
         let pending = match unsaved.is_empty() {
-            true => (!ended && pages.is_none()).then(|| lost("metadata changes")),
+            true => (!ended && pages.is_none())
+                .then(|| format!("metadata changes: {why}a mount within 24 h saves them")),
             false => {
                 let fate = "it stays in the cache directory, and the next mount saves it";
                 Some(format!("{}: {why}{fate}", list_first(&unsaved)))

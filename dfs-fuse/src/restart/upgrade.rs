@@ -136,7 +136,7 @@ fn connect(mounted: &Mounted) -> io::Result<UnixStream> {
         mounted.super_options.split(',').any(|option| option == owner).then_some(stream)
     };
     let found = names.into_iter().rev().find_map(connect);
-    found.ok_or(io::Error::other("it has no keeper: mount it with -o restart"))
+    found.ok_or(io::Error::other("it has no keeper; see the option restart in dfs-fuse --help"))
 }
 
 /// Calls `accepted` for each request of root or of this user with a suitable program. Never returns.

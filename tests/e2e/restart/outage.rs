@@ -236,7 +236,8 @@ fn regression_offline_shutdown_keeps_changes_over_a_reboot() {
         notes.write_all_at(b"idea", 0).unwrap();
         fs::rename(a.at("p/draft"), a.at("p/final")).unwrap();
         a.daemon().signal(Signal::SIGTERM);
-        wait::until_true(LIMIT, "the daemon's exit", || !a.daemon().is_alive());
+        wait::until_true(STEP, "the cache is sealed", || a.log().contains("the next mount can"));
+        a.kill();
         drop(notes);
         relay.silence();
         let random = "/proc/sys/kernel/random";

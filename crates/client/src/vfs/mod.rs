@@ -217,7 +217,7 @@ impl Vfs {
         }
     }
 
-    /// Keeps what a shutdown has left unsaved for the next mount, even after a reboot. Blocks until
+    /// Keeps what a shutdown has not saved for the next mount, even after a reboot. Blocks until
     /// the cache is on disk. Errors: those of the cache's file system.
     pub fn seal_cache(&self) -> Result<()> {
         self.content.services.cache.seal()
