@@ -276,10 +276,10 @@ fn regression_daemon_leaves_the_callers_process_group_only_after_mounting() {
         let keeper = Process::running(helper.pid()).unwrap().children()[0];
         let daemon = wait::until(LIMIT, "the daemon", || keeper.children().pop());
         [keeper, daemon].into_iter().for_each(|process| w.left().process(process));
-        let pid = Pid::from_raw(daemon.pid());
-        assert_eq!(getpgid(Some(pid)), Ok(getpgrp()));
+        let pids = [keeper, daemon].map(|process| Pid::from_raw(process.pid()));
+        assert_eq!(pids.map(|pid| getpgid(Some(pid))), [Ok(getpgrp()); 2]);
         server.process().resume();
         assert!(helper.end_within(LIMIT).success());
-        assert_eq!(getsid(Some(pid)), Ok(pid), "the mounted daemon has its own session");
+        assert_eq!(pids.map(|pid| getsid(Some(pid))), pids.map(Ok), "each has its own session");
     });
 }

@@ -73,11 +73,14 @@ pub(super) fn run(plan: &Plan, lock: &CacheLock, reporter: &mut Reporter) -> Res
     let failed = |error: io::Error| Failure::system(format!("cannot start the daemon: {error}"));
     let mut keeper = Keeper::new(plan, lock).map_err(failed)?;
     let mut daemon = keeper.start(reporter.pipe()).map_err(failed)?;
-    reporter.leave();
+    if plan.args.options.background {
+        // The caller may be released long before the mount.
+        reporter.leave();
+    }
     // After the end of the mount, one more daemon saves what a dead one has left.
     let mut is_last = false;
     loop {
-        keeper.watch(&mut daemon);
+        keeper.watch(&mut daemon, reporter);
         if daemon.is_stopping || is_last || !keeper.has_served {
             std::process::exit(keeper.end(daemon));
         }
@@ -140,9 +143,12 @@ impl<'a> Keeper<'a> {
         Ok(Daemon { child, started, is_ready: false, is_stopping: false, replaced_by, on_trial })
     }
 
-    /// Handles events until the daemon is dead.
-    fn watch(&mut self, daemon: &mut Daemon) {
+    /// Handles events until the daemon is dead. Leaves the caller once the mount exists.
+    fn watch(&mut self, daemon: &mut Daemon, reporter: &mut Reporter) {
         loop {
+            if daemon.is_ready {
+                reporter.leave();
+            }
             let time_left = UPGRADE_TIMEOUT.checked_sub(daemon.started.elapsed());
             if time_left.is_none() && daemon.on_trial.is_some() {
                 daemon.signal(Signal::SIGKILL);
