@@ -1,5 +1,6 @@
 //! Close-to-open consistency of file data across mounts (PROTOCOL G2, G4).
 
+mod backlog;
 mod follow;
 mod growing;
 mod mapped;

@@ -114,26 +114,28 @@ fn options_cache_is_taken_over_from_an_exiting_daemon() {
         w.left().mount(&one);
         w.left().mount(&two);
         let fuse = programs::ours("dfs-fuse");
-        let mount = |at: &Path| {
+        // A daemon that will be killed has no keeper, or its mount would go on.
+        let mount = |at: &Path, round: u32| {
+            let restart = if round % 4 < 2 { "restart=auto" } else { "norestart" };
             let mut command = Command::new(&fuse);
             command.arg(server.source()).arg(at).arg("-o");
-            command.arg(format!("cache={},cache_size=1g,norestart", cache.display()));
+            command.arg(format!("cache={},cache_size=1g,{restart}", cache.display()));
             let output = shell::output_within(Duration::from_secs(60), command);
             assert!(output.status.success(), "{}", shell::describe(&output));
-            let daemon = Process::find("dfs-fuse", at).expect("a daemon");
-            w.left().process(daemon);
-            daemon
+            let processes = Process::find_all("dfs-fuse", at);
+            processes.iter().for_each(|process| w.left().process(*process));
+            processes
         };
-        let mut daemon = mount(&one);
+        let mut processes = mount(&one, 0);
         for round in 0..10 {
             let (from, to) = if round % 2 == 0 { (&one, &two) } else { (&two, &one) };
             std::fs::write(from.join("f"), format!("round {round}")).unwrap();
             // Neither a plain unmount nor a kill waits for the old daemon to exit.
             match round % 4 {
                 0 | 1 => umount2(from, MntFlags::empty()).unwrap(),
-                _ => daemon.signal(Signal::SIGKILL),
+                _ => processes.iter().for_each(|process| process.signal(Signal::SIGKILL)),
             }
-            daemon = mount(to);
+            processes = mount(to, round + 1);
             assert_eq!(std::fs::read_to_string(to.join("f")).unwrap(), format!("round {round}"));
             fusectl::detach(from);
         }

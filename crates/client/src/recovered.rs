@@ -15,6 +15,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// First line of a manifest.
 const TITLE: &str = "dfs recovered file 1";
@@ -81,6 +82,8 @@ pub struct RecoveryArea {
     limit: u64,
     /// The entries that were saved through this value or its clones.
     added: Arc<Mutex<Vec<String>>>,
+    last_count: Arc<AtomicU32>,
+    is_counting: Arc<AtomicBool>,
 }
 
 impl RecoveryArea {
@@ -88,7 +91,7 @@ impl RecoveryArea {
     /// incomplete by a crash are removed; their work is still in the cache.
     pub fn open(dir: &Path, limit_bytes: u64) -> Result<RecoveryArea> {
         make_dir(dir)?;
-        let area = RecoveryArea { dir: dir.to_owned(), limit: limit_bytes, added: Arc::default() };
+        let area = RecoveryArea { limit: limit_bytes, ..RecoveryArea::of(dir) };
         for name in area.names("data")? {
             let is_whole = match area.data_path(&name).metadata() {
                 // A second link means that the working file was not replaced yet.
@@ -104,7 +107,8 @@ impl RecoveryArea {
 
     /// Opens the area for inspection while a daemon may use it. Nothing is created or cleaned up.
     pub fn of(dir: &Path) -> RecoveryArea {
-        RecoveryArea { dir: dir.to_owned(), limit: RECOVERED_LIMIT, added: Arc::default() }
+        let (added, last_count, is_counting) = Default::default();
+        RecoveryArea { dir: dir.to_owned(), limit: RECOVERED_LIMIT, added, last_count, is_counting }
     }
 
     /// Moves the unsaved work of `file` here. The working file continues, empty, with version `ver`
@@ -228,6 +232,19 @@ impl RecoveryArea {
     /// The number of entries; 0 if the directory cannot be read.
     pub fn count(&self) -> u32 {
         self.names("txt").map_or(0, |names| names.len() as u32)
+    }
+
+    /// The result of the last recount, and the next one unless that is running. Does no I/O, so a
+    /// slow disk cannot delay the caller.
+    pub(crate) fn recent_count(&self) -> (u32, Option<impl FnOnce() + Send + use<>>) {
+        let recount = (!self.is_counting.swap(true, Ordering::SeqCst)).then(|| {
+            let area = self.clone();
+            move || {
+                area.last_count.store(area.count(), Ordering::SeqCst);
+                area.is_counting.store(false, Ordering::SeqCst);
+            }
+        });
+        (self.last_count.load(Ordering::SeqCst), recount)
     }
 
     /// One entry by name. Errors: `NotFound`; `Io` if its manifest is invalid.

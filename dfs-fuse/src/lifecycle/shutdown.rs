@@ -24,6 +24,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of unsaved files listed in a message.
 const NAMED: usize = 5;
 
+// A message states this value.
+const _: () = assert!(dfs_core::limits::COURTESY_MAX.as_secs() == 24 * 3600);
+
 /// The end of a mount, reached by unmounting or by a signal.
 pub struct Shutdown {
     /// The client.

@@ -13,12 +13,15 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 fn dfs(server: &Server, arguments: &str) -> Output {
     let mut command = Command::new(programs::ours("dfs"));
-    command.args(["--server", &server.source()]).args(arguments.split(' '));
+    let mut words = arguments.split(' ');
+    command.args(words.next()).args(["--server", &server.source()]).args(words);
     shell::output_within(LIMIT, command)
 }
 
 fn printed(server: &Server, arguments: &str) -> String {
-    String::from_utf8(dfs(server, arguments).stdout).unwrap()
+    let output = dfs(server, arguments);
+    assert!(!output.stdout.is_empty(), "{}", shell::describe(&output));
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
@@ -33,6 +36,7 @@ fn dropped_client_releases_its_locks_and_removed_files() {
         let mut program = Running::start_with_input(program);
         wait::until_true(LIMIT, "the lock", || printed(&server, "locks").contains("mnt-a"));
         assert!(dfs(&server, "rm /f").status.success());
+        assert!(dfs(&server, "trash purge /").status.success());
         let inodes = || {
             printed(&server, "status").lines().find(|it| it.contains("inodes")).map(String::from)
         };
@@ -43,9 +47,9 @@ fn dropped_client_releases_its_locks_and_removed_files() {
         a.daemon().stop();
         wait::until_true(LIMIT, "a lapse", || printed(&server, "clients").contains("courtesy"));
         assert!(printed(&server, "locks").contains("mnt-a"));
+        assert_eq!(inodes().unwrap(), held, "the lapse alone frees nothing");
         assert!(printed(&server, &command).contains("mnt-a"));
         assert!(!printed(&server, "locks").contains("mnt-a"));
-        assert!(dfs(&server, "trash purge /").status.success());
         wait::until_true(LIMIT, "the file is freed", || inodes().unwrap() != held);
         assert_eq!(dfs(&server, &command).status.code(), Some(1), "it is gone");
         a.daemon().resume();

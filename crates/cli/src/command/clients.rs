@@ -10,7 +10,6 @@ use dfs_proto::json;
 
 /// `dfs clients`
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub struct Clients {
     #[command(subcommand)]
     action: Option<Action>,

@@ -4,10 +4,11 @@
 //! A daemon that exits with unsaved work flushes the cache and *seals* it. The next one then keeps
 //! using the old boot ID, but only until a reboot finds the cache unsealed.
 
-use super::disk::{io_error, replace};
+use super::disk::{format_id, io_error, parse_id, replace, sync_with_name};
 use dfs_core::Result;
 use std::fs::File;
 use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// The file in the cache directory (`docs/internals/formats.md`).
@@ -23,12 +24,16 @@ pub(super) fn open(root: &Path, current: BootId) -> Result<BootId> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(current),
         read => read.map_err(|error| io_error("read", &path, &error))?,
     };
-    let (text, current_text) = (String::from_utf8_lossy(&text), hexadecimal(current));
+    let (text, current_text) = (String::from_utf8_lossy(&text), format_id(current));
     let (id, valid) = text.trim_end().split_once(' ').unwrap_or_default();
-    let id = u128::from_str_radix(id, 16).ok().filter(|_| [SEALED, &current_text].contains(&valid));
-    let id = id.map_or(current, u128::to_be_bytes);
+    let id = parse_id(id).filter(|_| [SEALED, &current_text].contains(&valid)).unwrap_or(current);
     if valid == SEALED {
-        write(root, id, &current_text)?;
+        // In place, because the disk may be full. The new line is the longer one.
+        let unseal = |file: File| {
+            file.write_all_at(line(id, &current_text).as_bytes(), 0).and_then(|()| file.sync_all())
+        };
+        let unsealed = File::options().write(true).open(&path).and_then(unseal);
+        unsealed.map_err(|error| io_error("write", &path, &error))?;
     }
     Ok(id)
 }
@@ -37,19 +42,12 @@ pub(super) fn open(root: &Path, current: BootId) -> Result<BootId> {
 pub(super) fn seal(root: &Path, id: BootId) -> Result<()> {
     let flushed = File::open(root).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
     flushed.map_err(|error| io_error("sync", root, &error))?;
-    write(root, id, SEALED)
-}
-
-fn write(root: &Path, id: BootId, valid: &str) -> Result<()> {
     let path = root.join(FILE);
-    replace(&path, format!("{} {valid}\n", hexadecimal(id)).as_bytes())?;
-    [&path, root].into_iter().try_for_each(|path| {
-        File::open(path).and_then(|file| file.sync_all()).map_err(|e| io_error("sync", path, &e))
-    })
+    replace(&path, line(id, SEALED).as_bytes()).and_then(|()| sync_with_name(&path))
 }
 
-fn hexadecimal(id: BootId) -> String {
-    format!("{:032x}", u128::from_be_bytes(id))
+fn line(id: BootId, valid: &str) -> String {
+    format!("{} {valid}\n", format_id(id))
 }
 
 #[test]
@@ -58,6 +56,8 @@ fn boot_id_of_a_cache_outlasts_only_the_reboots_that_find_it_sealed() {
     let id_in = |boot| open(dir.path(), [boot; 16]).unwrap()[0];
     assert_eq!([1, 2].map(id_in), [1, 2]);
     seal(dir.path(), [2; 16]).unwrap();
+    // As on a full disk, no new file can be written.
+    std::fs::create_dir(dir.path().join(FILE).with_extension("tmp")).unwrap();
     assert_eq!([3, 3, 4, 4].map(id_in), [2, 2, 4, 4]);
     std::fs::write(dir.path().join(FILE), b"\xff sealed").unwrap();
     assert_eq!([5, 6].map(id_in), [5, 6]);

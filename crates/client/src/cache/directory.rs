@@ -17,7 +17,7 @@
 //! recovered/            the recovery area
 //! ```
 
-use super::disk::{self, io_error};
+use super::disk::{self, format_id, io_error, parse_id};
 use super::{continuity, descriptors};
 use dfs_core::{Code, FsError, Ino, Result};
 use parking_lot::Mutex;
@@ -294,7 +294,7 @@ pub fn make_dir(path: &Path) -> Result<()> {
 }
 
 pub(super) fn write_uuid(path: &Path, uuid: [u8; 16]) -> Result<()> {
-    disk::replace(path, format!("{:032x}\n", u128::from_be_bytes(uuid)).as_bytes())
+    disk::replace(path, (format_id(uuid) + "\n").as_bytes())
 }
 
 fn read_or_create_uuid(path: &Path) -> Result<[u8; 16]> {
@@ -306,11 +306,7 @@ fn read_or_create_uuid(path: &Path) -> Result<[u8; 16]> {
     let uuid = random_id()?;
     write_uuid(path, uuid)?;
     // After a power loss, the next mount needs it to end this one's session without a wait.
-    for path in [path, path.parent().unwrap_or(path)] {
-        File::open(path)
-            .and_then(|file| file.sync_all())
-            .map_err(|e| io_error("sync", path, &e))?;
-    }
+    disk::sync_with_name(path)?;
     Ok(uuid)
 }
 
@@ -320,10 +316,6 @@ fn boot_id() -> Result<[u8; 16]> {
     parse_id(&text.trim().replace('-', "")).ok_or_else(|| {
         FsError::new(Code::Io, format!("{BOOT_ID} does not contain a valid boot ID"))
     })
-}
-
-fn parse_id(text: &str) -> Option<[u8; 16]> {
-    (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok())?.map(u128::to_be_bytes)
 }
 
 fn random_id() -> Result<[u8; 16]> {

@@ -167,6 +167,23 @@ pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FsError> {
     std::fs::rename(&temp, path).map_err(|e| io_error("rename to", path, &e))
 }
 
+/// Makes a file and its name durable.
+pub fn sync_with_name(path: &Path) -> Result<(), FsError> {
+    [path, path.parent().unwrap_or(path)].into_iter().try_for_each(|path| {
+        File::open(path).and_then(|file| file.sync_all()).map_err(|e| io_error("sync", path, &e))
+    })
+}
+
+/// An ID as the cache's files have it: 32 hexadecimal digits.
+pub fn format_id(id: [u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(id))
+}
+
+/// Undoes [`format_id`].
+pub fn parse_id(text: &str) -> Option<[u8; 16]> {
+    (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok())?.map(u128::to_be_bytes)
+}
+
 /// Removes a file if it exists.
 pub fn remove(path: &Path) -> Result<(), FsError> {
     match std::fs::remove_file(path) {

@@ -295,8 +295,8 @@ impl Cache {
         self.retire(ino)
     }
 
-    /// Flushes the cache, so that its unsaved work stays valid after a reboot. Nothing new may be
-    /// written afterwards.
+    /// Flushes the cache, so that its unsaved work stays valid after a reboot. After further
+    /// writes it must be sealed again.
     pub(crate) fn seal(&self) -> Result<()> {
         continuity::seal(self.shared.directory.root(), self.boot())
     }

@@ -39,7 +39,7 @@ pub trait ContentHooks: Send + Sync {
     fn open_files(&self) -> Vec<Ino> {
         Vec::new()
     }
-    /// The number of entries in the recovery area.
+    /// A recent number of entries in the recovery area. Renewals wait for it, so it does no I/O.
     fn recovery_count(&self) -> u32 {
         0
     }

@@ -31,7 +31,11 @@ impl ContentHooks for Content {
     }
 
     fn recovery_count(&self) -> u32 {
-        self.rescuer.recovered.count()
+        let (count, recount) = self.rescuer.recovered.recent_count();
+        if let Some(recount) = recount {
+            self.services.client.spawn_blocking(async move { recount() });
+        }
+        count
     }
 
     fn before_change(&self, ino: Ino) -> Option<BoxFuture<'static, ()>> {

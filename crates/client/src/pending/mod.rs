@@ -29,7 +29,7 @@ pub(crate) mod unflushed;
 
 use crate::handover::{Key, Kind, Table};
 use dfs_core::refusals::Refusals;
-use dfs_core::{FsError, Ino, Result};
+use dfs_core::{BootTime, FsError, Ino, Result};
 use dfs_proto::{fail, v1};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -66,6 +66,11 @@ impl Pending {
             unflushed: unflushed::Unflushed::default(),
             is_synchronous,
         }
+    }
+
+    /// See [`backlog::Backlog::admits`].
+    pub(crate) fn admits_early_close(&self, now: BootTime, bytes: u64) -> bool {
+        bytes == 0 || self.backlog.lock().admits(now, bytes)
     }
 
     /// Records that an acknowledged change of these inodes was undone.

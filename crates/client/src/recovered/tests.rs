@@ -78,6 +78,16 @@ fn recovered_area_that_is_full_leaves_the_work_where_it_is() {
 }
 
 #[test]
+fn regression_count_for_a_renewal_does_not_wait_for_the_disk() {
+    let Setup { _dir, cache, area } = setup(RECOVERED_LIMIT);
+    area.save(&worked_on(&cache), meta(0), 7, 300_000).unwrap();
+    let (count, recount) = area.recent_count();
+    assert!(count == 0 && matches!(area.recent_count(), (0, None)), "one recount at a time");
+    recount.unwrap()();
+    assert!(matches!(area.recent_count(), (1, Some(_))));
+}
+
+#[test]
 fn recovered_entry_that_was_interrupted_is_removed_and_its_work_is_not() {
     let Setup { _dir, cache, area } = setup(RECOVERED_LIMIT);
     let file = worked_on(&cache);

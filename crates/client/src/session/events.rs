@@ -50,7 +50,7 @@ pub trait Events: Send + Sync {
     fn open_inodes(&self) -> Vec<Ino> {
         Vec::new()
     }
-    /// The number of entries in the recovery area.
+    /// A recent number of entries in the recovery area. Renewals wait for it, so it does no I/O.
     fn recovery_count(&self) -> u32 {
         0
     }

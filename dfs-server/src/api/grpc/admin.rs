@@ -57,10 +57,9 @@ impl Admin for Services {
     async fn drop_session(&self, req: Request<DropSessionReq>) -> Answer<DropSessionRep> {
         self.answer("drop_session", NOBODY, async {
             let sid = SessionId(req.into_inner().sid);
-            let description = self.server.sessions.drop_lapsed(sid).await?;
-            if let Some(security) = &self.security {
-                security.audit().note("drop-client", self.peer.name(), &description);
-            }
+            let audit = self.security.as_ref().map(|it| it.audit().clone()).unwrap_or_default();
+            let record = |client: &str| audit.note("drop-client", self.peer.name(), client);
+            let description = self.server.sessions.drop_lapsed(sid, record).await?;
             Ok(DropSessionRep { fail: None, description })
         })
         .await

@@ -9,5 +9,5 @@ pub(super) fn recovery_areas(context: &Context<'_>) -> Option<HealthCheck> {
     let files = counted(counts.iter().copied().map(u64::from).sum(), "file");
     let found = format!("{files} on {} could not be saved", counted(counts.len() as u64, "mount"));
     let hint = "`dfs clients` shows the machines; run `dfs recovered ls` there";
-    (!counts.is_empty()).then(|| warning("unsaved", found, hint))
+    (!counts.is_empty()).then(|| warning("recovered", found, hint))
 }

@@ -18,14 +18,14 @@ impl Committer {
         let client = &self.services.client;
         let Ok(handle) = self.services.files.handles.get(fh) else { return CommitPurpose::Show };
         let (ino, uid) = (handle.file.ino, handle.creds.uid);
-        let (now, bytes) = (client.clock.now(), handle.file.view().working.dirty_bytes());
+        let now = client.clock.now();
         let enough = direct_send::is_allowed()
             && client.pending.creates.has(ino)
             // A soft mount can time out.
             && client.config.patience == RetryPolicy::Hard
             && client.session.lease_left().is_some()
             && client.pending.creates.has_room(now)
-            && (bytes == 0 || client.pending.backlog.lock().admits(now, bytes));
+            && client.pending.admits_early_close(now, handle.file.view().working.dirty_bytes());
         if !enough {
             return CommitPurpose::Show;
         }

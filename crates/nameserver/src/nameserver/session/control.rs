@@ -276,8 +276,9 @@ impl Sessions {
     }
 
     /// Ends a lapsed session for an administrator, and returns its description once that is
-    /// journaled. A client with a lease could go on serving its cache.
-    pub async fn drop_lapsed(&self, sid: SessionId) -> Result<String> {
+    /// journaled. A client with a lease could go on serving its cache. `record` gets the
+    /// description before any wait, so a caller that disconnects cannot cancel it.
+    pub async fn drop_lapsed(&self, sid: SessionId, record: impl FnOnce(&str)) -> Result<String> {
         let description = {
             let (now, mut machines) = (self.state.clock.now(), self.state.lock());
             match machines.sessions.state(sid) {
@@ -289,6 +290,7 @@ impl Sessions {
             machines.session(now, Event::Expire { sid, reason: CloseReason::Administrator });
             description
         };
+        record(&description);
         self.state.journal_settled().await.map(|()| description)
     }
 
