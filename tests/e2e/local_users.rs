@@ -26,7 +26,8 @@ fn sh(w: &World, address: &str, script: &str) -> String {
     let programs = programs::ours("dfs").with_file_name("");
     let setup = format!(
         "chmod 755 .; mkdir -p bin; mountpoint -q bin || mount --bind {programs:?} bin
-         export PATH=$PWD/bin:/usr/bin:/bin DFS_SERVER={address} DFS_SERVER_WAIT=0"
+         export PATH=$PWD/bin:/usr/bin:/bin DFS_SERVER={address} DFS_SERVER_WAIT=0 HOME=$PWD
+         unset XDG_STATE_HOME"
     );
     w.left().mount(&w.dir().join("bin"));
     shell::script(LIMIT, w.dir(), &format!("{FUNCTIONS}\n{setup}\n{script}"))
@@ -128,13 +129,14 @@ fn file_system_without_authentication_starts_only_after_a_choice() {
 }
 
 #[test]
-fn regression_running_client_refuses_another_user_at_the_address_of_its_server() {
+fn regression_client_refuses_another_user_at_the_address_of_its_server() {
     world::run(LIMIT, |w| {
         let server = server_with_diary(w);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let address = Address::Tcp(server.source());
         let connect = || runtime.block_on(Box::pin(probe(&address))).map_err(|it| it.to_string());
         connect().unwrap();
+        sh(w, &server.source(), "install -d -o 1 home1; as 1 dfs ls /; dfs ls /");
         server.kill();
         for (id, flags) in [(2, ""), (3, "--no-authentication")] {
             let start = format!(
@@ -145,11 +147,30 @@ fn regression_running_client_refuses_another_user_at_the_address_of_its_server()
             let pid = sh(w, &server.source(), &start).trim().parse().unwrap();
             let other = Process::running(pid).unwrap();
             w.left().process(other);
-            sh(w, &server.source(), "DFS_SERVER_WAIT=60 dfs ls /");
+            let new_commands = format!(
+                "DFS_SERVER_WAIT=60 as {id} dfs ls /
+                 fails 'user {id} listens' dfs put diary /
+                 fails 'user {id} listens' as 1 dfs put diary /
+                 mkdir -p m; fails 'user {id} listens' dfs-fuse $DFS_SERVER m -o cache=$PWD/cache"
+            );
+            sh(w, &server.source(), &new_commands);
             assert!(connect().unwrap_err().contains("user 0 no longer listens"), "{flags}");
             other.kill();
         }
         server.start();
         connect().unwrap();
+    });
+}
+
+#[test]
+fn regression_first_command_refuses_another_user_beside_the_address_of_the_server() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let beside = format!("127.0.0.2:{}", server.address().port());
+        let start = "install -d -o 2 home2
+            setpriv --reuid 2 --regid 2 --clear-groups dfs-server --no-authentication \\
+                --data home2/data --listen $DFS_SERVER >log 2>&1 & echo $!";
+        w.left().process(Process::running(sh(w, &beside, start).trim().parse().unwrap()).unwrap());
+        sh(w, &beside, "DFS_SERVER_WAIT=60 as 2 dfs ls /; fails 'user 2 listens' as 1 dfs ls /");
     });
 }

@@ -236,7 +236,7 @@ impl Identities {
 }
 
 /// The value of an environment variable, if it is an absolute path.
-fn absolute(variable: &str) -> Option<PathBuf> {
+pub(crate) fn absolute(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 

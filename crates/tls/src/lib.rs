@@ -15,6 +15,7 @@ pub mod local;
 pub mod pem;
 pub mod pem_file;
 mod pin;
+mod port_owner;
 mod recognition;
 mod seal;
 mod ticket;

@@ -4,11 +4,12 @@
 //! announcement is on an abstract socket that is named after the server's TCP address. The user of
 //! a loopback connection would prove nothing: a proxy that runs as root forwards for anybody.
 
+use crate::port_owner::{self, is_privileged};
 use crate::{Identities, Identity, IdentityDir};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -22,8 +23,6 @@ use tokio::time::timeout;
 const WAIT: Duration = Duration::from_secs(10);
 /// Longest announcement in bytes: three paths.
 const ANNOUNCEMENT_MAX: u64 = 3 * 4096;
-/// The state of a listening socket in `/proc/net/tcp`.
-const LISTENING: &str = "0A";
 
 /// The users of the local servers that this process has reached, by their addresses.
 static SERVER_USERS: Mutex<BTreeMap<SocketAddr, u32>> = Mutex::new(BTreeMap::new());
@@ -42,9 +41,13 @@ pub struct LocalServer {
 impl LocalServer {
     /// The server at the other end of `stream`, if it runs on this host and has authentication.
     /// Fails if the server does not finish its announcement, or if it has taken the address of one
-    /// that this process has used. Any user can listen there while that server is down.
+    /// that this user has used. Any user can listen there while that server is down.
     pub async fn behind(stream: &TcpStream) -> io::Result<Option<LocalServer>> {
-        let (address, found) = (stream.peer_addr()?, LocalServer::announced(stream).await?);
+        let address = stream.peer_addr()?;
+        if !address.ip().to_canonical().is_loopback() && address.ip() != stream.local_addr()?.ip() {
+            return Ok(None);
+        }
+        let found = LocalServer::announced(address).await?;
         let mut users = SERVER_USERS.lock().unwrap_or_else(PoisonError::into_inner);
         let uid = found.as_ref().map(|server| server.uid);
         if let Some(&earlier) = users.get(&address)
@@ -53,19 +56,15 @@ impl LocalServer {
             let text = format!("the server of user {earlier} no longer listens at {address}");
             return Err(io::Error::new(io::ErrorKind::ConnectionRefused, text));
         }
+        if uid.is_none() || users.get(&address) != uid.as_ref() {
+            port_owner::check(address, uid)?;
+        }
         users.extend(uid.map(|uid| (address, uid)));
         Ok(found)
     }
 
-    async fn announced(stream: &TcpStream) -> io::Result<Option<LocalServer>> {
-        let (server, own) = (stream.peer_addr()?, stream.local_addr()?);
-        let ip = server.ip().to_canonical();
-        if !ip.is_loopback() && server.ip() != own.ip() {
-            return Ok(None);
-        }
-        // Only the IPv6 wildcard accepts connections of both families.
-        let wildcard = ip.is_ipv4().then_some(Ipv4Addr::UNSPECIFIED.into());
-        for ip in [Some(ip), wildcard, Some(Ipv6Addr::UNSPECIFIED.into())].into_iter().flatten() {
+    async fn announced(server: SocketAddr) -> io::Result<Option<LocalServer>> {
+        for ip in port_owner::bindings(server) {
             let name = socket_name(SocketAddr::new(ip, server.port()));
             let Ok(socket) = UnixStream::connect(name).await else { continue };
             let uid = socket.peer_cred()?.uid();
@@ -123,30 +122,14 @@ pub fn announcement(identity: &Path, socket: &str) -> Vec<u8> {
     [identity.as_os_str().as_bytes(), selected.as_os_str().as_bytes(), socket.as_bytes()].join(&0)
 }
 
-/// Whether this user can read the caller's files anyway.
-fn is_privileged(uid: u32) -> bool {
-    uid == 0 || uid == rustix::process::geteuid().as_raw()
-}
-
 /// Whether to accept an announcement from a process of `uid`. Any user can bind an abstract name,
 /// so one of another ordinary user counts only if that user also listens on the port.
 fn is_trusted(uid: u32, port: u16) -> bool {
     if is_privileged(uid) {
         return true;
     }
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
-    let users: Vec<u32> =
-        tables.iter().flatten().flat_map(|table| listeners(table, port)).collect();
-    !users.is_empty() && users.iter().all(|user| *user == uid)
-}
-
-/// The users that listen on a port, according to a table of proc_net(5).
-fn listeners(table: &str, port: u16) -> impl Iterator<Item = u32> {
-    table.lines().filter_map(move |line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let local = u16::from_str_radix(fields.get(1)?.rsplit_once(':')?.1, 16).ok()?;
-        (local == port && *fields.get(3)? == LISTENING).then(|| fields.get(7)?.parse().ok())?
-    })
+    let listeners = port_owner::listeners(port);
+    !listeners.is_empty() && listeners.iter().all(|(_, user)| *user == uid)
 }
 
 #[test]
@@ -160,14 +143,4 @@ fn announcement_applies_unless_the_caller_selects_other_identities() {
     assert_eq!(parse(b"/d\0", None), server(None));
     assert_eq!(parse(b"/d\0\0calls", Some("/ids")), None);
     assert_eq!(parse(b"", None), None);
-}
-
-#[test]
-fn listeners_are_found_by_port_and_state() {
-    let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid
-   0: 0100007F:1D10 00000000:0000 0A 00000000:00000000 00:00000000 00000000   998        0 1
-   1: 0100007F:1D10 0100007F:9000 01 00000000:00000000 00:00000000 00000000     7        0 2
-   2: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 3";
-    assert_eq!(listeners(table, 7440).collect::<Vec<_>>(), [998]);
-    assert_eq!(listeners(table, 7441).count(), 0);
 }
