@@ -174,3 +174,29 @@ fn regression_first_command_refuses_another_user_beside_the_address_of_the_serve
         sh(w, &beside, "DFS_SERVER_WAIT=60 as 2 dfs ls /; fails 'user 2 listens' as 1 dfs ls /");
     });
 }
+
+#[test]
+fn own_mount_changes_a_file_that_its_user_may_only_write() {
+    world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("fusermount3");
+        let server = w.server();
+        let _owner = w.mount(&server, "owner");
+        for mode in ["close", "strict"] {
+            let builder = w.mount_builder(&server, mode).option(format!("mode={mode}"));
+            let _mount = builder.by_user().without_login().start();
+            let script = format!(
+                "for size in 100 3000000; do
+                    name={mode}$size; yes secret | head -c $size | tee expected >mnt-owner/$name
+                    chmod 622 expected mnt-owner/$name
+                    for f in expected mnt-{mode}/$name; do
+                        as 65534 sh -ec \"echo end >>$f; truncate -s -1 $f
+                            printf mid | dd of=$f bs=1 seek=50 conv=notrunc,fsync\"
+                    done
+                    fails denied as 65534 cat mnt-{mode}/$name
+                    cmp expected mnt-owner/$name
+                done"
+            );
+            sh(w, &server.source(), &script);
+        }
+    });
+}

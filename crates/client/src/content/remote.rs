@@ -26,7 +26,7 @@ const RELEASES_MAX: usize = 1024;
 pub(crate) struct Update {
     /// Attributes; version and size are those of the content.
     pub(crate) attr: Attr,
-    /// The extents of a range; `None` if the cached version is current.
+    /// The extents of a range; `None` if the cached version is current, or without read access.
     pub(crate) page: Option<(Range, Vec<Extent>)>,
     /// The whole content.
     pub(crate) data: Option<Bytes>,

@@ -184,6 +184,10 @@ impl VersionTracker {
                 opened: true,
             };
             let update = self.remote.get_content(&system(), file.ino, wanted).await?;
+            if update.page.is_none() {
+                let text = format!("inode {} may be written, but not read", file.ino);
+                return Err(FsError::new(Code::AccessDenied, text));
+            }
             let there = update.attr.content_ver;
             let gone = || {
                 let text = format!("version {ver} of inode {} is gone", file.ino);

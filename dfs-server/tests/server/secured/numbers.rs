@@ -375,3 +375,41 @@ fn hard_link_to_a_file_of_another_user_needs_read_and_write_permission() {
         }
     });
 }
+
+#[test]
+fn regression_writer_without_read_permission_gets_no_data() {
+    run(async {
+        let site = Site::start().await;
+        let admin = administrator(&site).await;
+        let user = Client::new(&site, "user", &["--as", "daemon"]).await;
+        let host = Client::new(&site, "trusted", &["--root"]).await;
+        for (path, mode, is_readable) in [("open", 0o666, true), ("write-only", 0o622, false)] {
+            let header =
+                Some(StoreHeader { user: root(), place: place(path), ..Default::default() });
+            let data = vec![1; 100_000].into();
+            let request = StoreReq { header, data, end: true, ..Default::default() };
+            admin.call::<NodeRep>("Paths.Store", request).await;
+            let ino = admin.chmod(path, mode).await;
+            let get = |by: &Client, under_token| GetContentReq {
+                caller: by.caller(),
+                ino,
+                opened: true,
+                under_token,
+                data_max_bytes: 100_000,
+                ..Default::default()
+            };
+            let reply: ContentRep = user.call("Coherence.GetContent", get(&user, false)).await;
+            assert_eq!(reply.attr.unwrap().size, 100_000);
+            assert_eq!([reply.manifest.is_some(), reply.data.is_some()], [is_readable; 2]);
+            assert_eq!(user.may("Coherence.GetContent", get(&user, true)).await, is_readable);
+            let reply: ContentRep = host.call("Coherence.GetContent", get(&host, false)).await;
+            let Some(extent::Source::Object(name)) = reply.manifest.unwrap().extents[0].source
+            else {
+                panic!("the data is inline");
+            };
+            let (caller, name) = (user.caller(), Some(name));
+            let read = ReadObjectReq { caller, name, len: 10, file: ino, ..Default::default() };
+            assert_eq!(user.may("FileStore.Read", read).await, is_readable, "{path}");
+        }
+    });
+}

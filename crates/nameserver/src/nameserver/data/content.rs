@@ -37,7 +37,7 @@ pub struct ContentRequest {
 pub struct Found {
     /// Attributes of that version.
     pub attr: Attr,
-    /// The extents; `None` if the client already has them.
+    /// The extents; `None` if the client already has them, or may only write the file.
     pub content: Option<Content>,
     /// The whole file, if requested, small enough, and not already inline in the extents.
     pub data: Option<Vec<u8>>,
@@ -99,10 +99,12 @@ impl FileReader {
                 self.coherence.end_delegations(&[ino]).await?;
                 continue;
             }
-            let found = consistent(&self.state.context(caller), &*self.state.store, ino, wanted)?;
-            let Some(content) = found else { continue };
+            let (cx, store) = (self.state.context(caller), &*self.state.store);
+            let Some(content) = consistent(&cx, store, ino, wanted)? else { continue };
             let attr = content.attr.clone();
-            if wanted.have_ver != 0 && wanted.have_ver == attr.content_ver {
+            if wanted.have_ver != 0 && wanted.have_ver == attr.content_ver
+                || wanted.opened && !resolve::may_have_data(&cx, store, &attr)?
+            {
                 return Ok(Found { attr, content: None, data: None, promised });
             }
             // Larger data is not relayed from file stores: the client reads it there.
@@ -175,6 +177,9 @@ impl FileReader {
         self.access.check_scope(caller, ino)?;
         let cx = self.state.context(caller);
         let content = resolve::content(&cx, &*self.state.store, ino, range, true)?;
+        if !range.is_empty() {
+            resolve::demand_data(&cx, &*self.state.store, &content.attr)?;
+        }
         let (attr, promised) = (content.attr.clone(), Promised::default());
         Ok(Found { attr, content: Some(content), data: None, promised })
     }

@@ -335,7 +335,7 @@ impl Access {
         let has_content = |ino| {
             self.check_scope(caller, ino)?;
             let attr = resolve::attr(&*self.state.store, ino)?;
-            resolve::demand_content(&self.state.context(caller), &*self.state.store, &attr, true)
+            resolve::demand_data(&self.state.context(caller), &*self.state.store, &attr)
         };
         has_content(ino)?;
         let reads_origin = name.ino == ino || has_content(name.ino).is_ok();

@@ -171,8 +171,19 @@ pub fn demand_open(
     demand(cx, view, attr, want)
 }
 
-/// `AccessDenied` unless the caller may fetch a file's content. Any open mode suffices, because
-/// clients cache whole files.
+/// Whether the client of a file that is open gets its data. Executing a file needs the data too.
+pub fn may_have_data(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<bool> {
+    Ok(could_open(cx, view, attr, READ | EXEC)? || permits(cx, view, attr, READ)?)
+}
+
+/// `AccessDenied` unless [`may_have_data`].
+pub fn demand_data(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<()> {
+    let is_permitted = may_have_data(cx, view, attr)?;
+    require!(is_permitted, AccessDenied, "the data of inode {} needs read permission", attr.ino);
+    Ok(())
+}
+
+/// `AccessDenied` unless the caller may learn a file's version and size. Any open mode suffices.
 pub fn demand_content(cx: &Context<'_>, view: &dyn Read, attr: &Attr, opened: bool) -> Result<()> {
     if opened
         && (could_open(cx, view, attr, READ | WRITE | EXEC)? || permits(cx, view, attr, WRITE)?)
