@@ -200,3 +200,15 @@ fn own_mount_changes_a_file_that_its_user_may_only_write() {
         }
     });
 }
+
+#[test]
+fn regression_record_of_a_port_serves_user_namespaces_and_stays_out_of_foreign_homes() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let script = "install -d -o 1 home1; install -d -o 2 home2
+            as 1 dfs ls /; as 1 unshare --map-root-user dfs ls /; as 1 dfs ls /
+            HOME=$PWD/home2 dfs ls /
+            find home1 -type f | wc -l; ls -A home2";
+        assert_eq!(sh(w, &server.source(), script), "2\n");
+    });
+}

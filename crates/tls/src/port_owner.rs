@@ -3,10 +3,11 @@
 //! Any user can listen at the server's address while it is down, or on its port at another address
 //! of `localhost`. A client without a login therefore remembers whose server has a port.
 
+use dfs_core::text::quote_path;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::PathBuf;
 
 /// The state of a listening socket in `/proc/net/tcp`.
@@ -23,11 +24,10 @@ pub(crate) fn check(address: SocketAddr, announced: Option<u32>) -> io::Result<(
     let expected = others.iter().map(|(_, uid)| *uid).chain(recorded);
     if !may_serve(owner, expected) {
         let who = owner.map_or("an unknown user".into(), |uid| format!("user {uid}"));
-        let remedy = match record.filter(|_| recorded.is_some() && recorded != owner) {
-            Some(record) => format!("if that is intended, remove {}", record.display()),
-            None => "name the server by its IP address".into(),
-        };
-        let text = format!("{who} listens at {address}, on the port of another user; {remedy}");
+        let mut text = format!("{who} listens at {address}, on the port of another user");
+        if let Some(record) = record.filter(|_| recorded.is_some() && recorded != owner) {
+            text += &format!("; if that is intended, remove {}", quote_path(&record));
+        }
         return Err(io::Error::new(io::ErrorKind::ConnectionRefused, text));
     }
     if let (Some(record), Some(uid)) = (record, announced.filter(|_| announced != recorded)) {
@@ -84,11 +84,17 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
     <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from).or_else(|_| ipv6()).ok()
 }
 
-/// The file with the user of the last server on a port (`docs/internals/formats.md`).
+/// The file with the user of the last server on a port (`docs/internals/formats.md`). `None` in the
+/// home of another user, as after `sudo -E`, who could forge it and needs its directories.
 fn record_of(port: u16) -> Option<PathBuf> {
     let home = || std::env::home_dir().map(|home| home.join(".local/state"));
     let state = crate::identity::absolute("XDG_STATE_HOME").or_else(home)?;
-    Some(state.join(format!("dfs/servers/{port}")))
+    let nearest = state.ancestors().find_map(|dir| dir.metadata().ok())?;
+    // The server's user has another ID in each user namespace.
+    let ids = crate::digest(&fs::read("/proc/self/uid_map").unwrap_or_default());
+    let name = format!("{port}-{:08x}", u32::from_be_bytes([ids[0], ids[1], ids[2], ids[3]]));
+    (nearest.uid() == rustix::process::geteuid().as_raw())
+        .then(|| state.join("dfs/servers").join(name))
 }
 
 #[cfg(test)]
