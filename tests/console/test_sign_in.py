@@ -77,7 +77,6 @@ def test_refused_link_never_acts_as_another_window(site: Site, console: Console)
     console.page.goto(site.link)
     console.expect_user("root")
     site.request("DELETE", "auth/members/guest")
-    guest.follow("Trash")
     guest.expect_text("Your session has ended")
 
     guest = console.new_window(link)
