@@ -16,6 +16,7 @@ mod garbage;
 mod growth;
 mod history;
 mod hosts;
+mod inner_mounts;
 mod install;
 mod kills;
 mod large;

@@ -13,6 +13,10 @@ pub const FSTYPE: &str = "fuse.dfs";
 /// One mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mounted {
+    /// The mount's number.
+    pub id: u32,
+    /// The number of the mount that contains the mount point.
+    pub parent: u32,
     /// Device number as `major:minor`.
     pub device: String,
     /// The directory of the file system that is mounted: `/` unless it is a part (`mount --bind`).
@@ -41,6 +45,8 @@ fn parse_line(line: &[u8]) -> Option<Mounted> {
     let dash = fields.iter().position(|field| *field == b"-")?;
     let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
     Some(Mounted {
+        id: text(fields.first()?).parse().ok()?,
+        parent: text(fields.get(1)?).parse().ok()?,
         device: text(fields.get(2)?),
         root: PathBuf::from(unescape(fields.get(3)?)),
         mountpoint: PathBuf::from(unescape(fields.get(4)?)),
@@ -76,6 +82,8 @@ pub fn unescape(field: &[u8]) -> OsString {
 fn paths_may_contain_any_byte() {
     let table = b"40 22 0:40 /a\\134040 /mnt/\xff\\040-\\012 ro shared:7 - fuse.dfs  rw\n";
     let expected = Mounted {
+        id: 40,
+        parent: 22,
         device: "0:40".into(),
         root: "/a\\040".into(),
         mountpoint: OsString::from_vec(b"/mnt/\xff -\n".to_vec()).into(),

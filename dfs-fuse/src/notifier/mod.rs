@@ -15,8 +15,9 @@
 //! waits are limited for that reason.
 //!
 //! If a batch of entries is not finished after [`BLOCKED`], `quick` raises the epoch, which makes
-//! the kernel revalidate every entry, and the batch counts as done. Kernels before Linux 6.16 have
-//! no epoch. There the directory is marked busy, and its entries are not cached for a while.
+//! the kernel revalidate every entry, and the batch counts as done. If the epoch is
+//! [unavailable](Epoch::Unavailable), the directory is marked busy instead, and its entries are not
+//! cached for a while.
 //!
 //! Lock order: [`queue`] and [`pages`] have one lock each. Neither is taken under the other, and no
 //! notification or callback runs under them.
@@ -71,7 +72,7 @@ struct Shared {
     slow: Notify,
     pages: Mutex<Pages>,
     sink: std::sync::OnceLock<Box<dyn Sink>>,
-    /// The kernel does not support epochs.
+    /// An epoch has been unavailable, so directories may be busy.
     no_epoch: AtomicBool,
 }
 
@@ -289,10 +290,10 @@ impl Shared {
         let mut done = if attrs { queue.attrs_sent() } else { Vec::new() };
         match answer {
             Some(Epoch::Raised) => done.append(&mut queue.epoch_raised()),
-            Some(Epoch::Unknown) => {
+            Some(Epoch::Unavailable) => {
                 self.no_epoch.store(true, Ordering::Relaxed);
                 let now = Instant::now();
-                done.append(&mut queue.epoch_unknown(now, now + SOFT_ACK_DELAY));
+                done.append(&mut queue.epoch_unavailable(now, now + SOFT_ACK_DELAY));
                 self.slow.notify_one();
             }
             None => {}

@@ -16,7 +16,7 @@ const INODES: usize = PUSH_QUEUE;
 /// The number of queued entries, or of queued listings, at which the queue is full.
 const ENTRIES: usize = PUSH_QUEUE;
 
-/// How long a directory counts as busy after a late invalidation on a kernel without epochs.
+/// How long a directory counts as busy after a late invalidation without an epoch.
 const BUSY: Duration = Duration::from_secs(15);
 
 /// Called when a batch is done.
@@ -62,8 +62,6 @@ pub struct Queue {
     pub epoch_wanted: bool,
     /// It is being raised.
     epoch_busy: bool,
-    /// The kernel does not support epochs.
-    no_epoch: bool,
     batches: VecDeque<Batch>,
     next_batch: u64,
     /// Batches below this number are covered by the epoch taken last.
@@ -109,12 +107,9 @@ impl Queue {
             done: Some(done),
         };
         if self.entries >= ENTRIES || self.listings >= ENTRIES {
-            if self.no_epoch {
-                // The dropped entries expire through the kernel's timeouts.
-                tracing::warn!("too many entry notifications are queued");
-            }
+            // Without an epoch, these entries expire through the kernel's timeouts.
             batch.clear();
-            batch.needs_epoch = !self.no_epoch;
+            batch.needs_epoch = true;
         }
         self.epoch_wanted |= batch.needs_epoch;
         self.entries += batch.entries.len();
@@ -160,9 +155,9 @@ impl Queue {
         self.take_done()
     }
 
-    /// The kernel has no epochs. Late batches count as done at `soft`, but are still sent.
-    pub fn epoch_unknown(&mut self, now: Instant, soft: Instant) -> Vec<Done> {
-        (self.no_epoch, self.epoch_busy) = (true, false);
+    /// No epoch was raised. Late batches count as done at `soft`, but are still sent.
+    pub fn epoch_unavailable(&mut self, now: Instant, soft: Instant) -> Vec<Done> {
+        self.epoch_busy = false;
         self.busy.retain(|_, until| *until > now);
         for batch in self.batches.iter_mut().filter(|b| b.is_overdue(now)) {
             if !batch.needs_epoch {

@@ -3,7 +3,7 @@
 use super::RecentInodes;
 use crate::attr::IdMap;
 use crate::events::Events;
-use crate::process::isolated;
+use crate::process::{inner_mounts, isolated};
 use dfs_client::client::BoxFuture;
 use dfs_client::kernel::StaleEntry;
 use dfs_core::Ino;
@@ -11,7 +11,7 @@ use dfs_core::range::Range;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,8 +35,8 @@ const TRY_AGAIN: Duration = Duration::from_millis(1);
 pub enum Epoch {
     /// Every entry will be revalidated.
     Raised,
-    /// This kernel does not support epochs.
-    Unknown,
+    /// The kernel has no epochs, or one would detach a file system that is mounted inside.
+    Unavailable,
 }
 
 /// The destination of notifications. Failures are only logged, because callers cannot handle them.
@@ -67,6 +67,8 @@ pub struct Device {
     numbers: IdMap,
     recent_inodes: Arc<RecentInodes>,
     mountpoint: PathBuf,
+    /// The mount's `MAJOR:MINOR` number, if the kernel reports it.
+    device_number: Option<String>,
     no_epoch: AtomicBool,
     /// The threads for notifications that can block, if they must not hold descriptors.
     isolated: Option<isolated::Pool>,
@@ -82,9 +84,17 @@ impl Device {
         recent_inodes: Arc<RecentInodes>,
         mountpoint: PathBuf,
     ) -> Device {
-        let (device, no_epoch, isolated) = (device.into(), AtomicBool::new(false), None);
-        let events = None;
-        Device { notifier, device, numbers, recent_inodes, mountpoint, no_epoch, isolated, events }
+        Device {
+            notifier,
+            device_number: inner_mounts::device_of(device.as_fd()),
+            device: device.into(),
+            numbers,
+            recent_inodes,
+            mountpoint,
+            no_epoch: AtomicBool::new(false),
+            isolated: None,
+            events: None,
+        }
     }
 
     /// Looks up a moved directory only after `events` has had a chance to report the move.
@@ -162,8 +172,10 @@ impl Sink for Device {
     }
 
     fn epoch(&self) -> Epoch {
-        if self.no_epoch.load(Ordering::Relaxed) {
-            return Epoch::Unknown;
+        if self.no_epoch.load(Ordering::Relaxed)
+            || self.device_number.as_deref().is_some_and(inner_mounts::exist)
+        {
+            return Epoch::Unavailable;
         }
         match self.notifier.inc_epoch() {
             Err(e) if is_unsupported(&e) => {
@@ -172,7 +184,7 @@ impl Sink for Device {
                     "this kernel lacks epoch notifications (Linux 6.16): a change by another \
                      client may be seen up to 50 ms late while a directory is busy"
                 );
-                Epoch::Unknown
+                Epoch::Unavailable
             }
             result => {
                 report("epoch", result);

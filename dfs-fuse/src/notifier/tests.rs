@@ -174,7 +174,7 @@ fn blocked_entries_are_overtaken_by_the_epoch() {
 
 #[test]
 fn without_epoch_blocked_entries_are_done_after_the_soft_delay() {
-    let (notifier, fake, _arrivals) = FakeSink::start(Epoch::Unknown);
+    let (notifier, fake, _arrivals) = FakeSink::start(Epoch::Unavailable);
     fake.open(false);
     let started = Instant::now();
     let told = forget(&notifier, vec![stale(2, "a"), stale(2, "b")]);
@@ -211,7 +211,7 @@ fn attributes_never_wait_for_blocked_entries_and_come_before_done() {
 #[test]
 fn regression_pages_wait_for_neither_entries_nor_those_of_other_files() {
     // Disable epochs, which would replace an entry that a busy machine sends late.
-    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Unknown);
+    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Unavailable);
     fake.hang(|sent| matches!(sent, Notification::Entry(..) | Notification::Pages(7, _)));
     let _entry = forget(&notifier, vec![stale(2, "a")]);
     notifier.forget_pages(Ino(7), Range::ALL, Box::new(|| {}));
@@ -243,7 +243,7 @@ fn bump_epoch_is_sent_without_entries() {
 /// Dropping a directory's entry breaks the path of every process that works below it.
 #[test]
 fn regression_names_that_an_epoch_covers_are_not_thrown_away() {
-    for (epoch, entries) in [(Epoch::Raised, 0), (Epoch::Unknown, 2)] {
+    for (epoch, entries) in [(Epoch::Raised, 0), (Epoch::Unavailable, 2)] {
         let (notifier, fake, _arrivals) = FakeSink::start(epoch);
         // The names come before the epoch is raised, however fast that goes.
         fake.hang(|sent| *sent == Notification::Epoch);
@@ -251,7 +251,7 @@ fn regression_names_that_an_epoch_covers_are_not_thrown_away() {
         let told = forget(&notifier, vec![stale(2, "a"), stale(2, "b")]);
         fake.open(true);
         told.recv_timeout(DEADLINE).unwrap();
-        if epoch == Epoch::Unknown {
+        if epoch == Epoch::Unavailable {
             fake.wait_for(&Notification::Entry(2, "b".into(), None));
         }
         let sent =
@@ -262,12 +262,12 @@ fn regression_names_that_an_epoch_covers_are_not_thrown_away() {
 
 #[test]
 fn late_invalidation_without_epoch_marks_the_directory_busy() {
-    for epoch in [Epoch::Raised, Epoch::Unknown] {
+    for epoch in [Epoch::Raised, Epoch::Unavailable] {
         let (notifier, fake, _arrivals) = FakeSink::start(epoch);
         fake.open(false);
         let told = forget(&notifier, vec![stale(2, "a")]);
         told.recv_timeout(DEADLINE).unwrap();
-        assert_eq!(notifier.is_busy(Ino(2)), epoch == Epoch::Unknown);
+        assert_eq!(notifier.is_busy(Ino(2)), epoch == Epoch::Unavailable);
         assert!(!notifier.is_busy(Ino(3)));
         fake.open(true);
     }
@@ -279,7 +279,7 @@ fn detached_and_closed_notifiers_are_done_at_once() {
     detached.forget_attr(Ino(1));
     assert!(forget(&detached, vec![stale(1, "a")]).try_recv().is_ok());
 
-    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Unknown);
+    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Unavailable);
     fake.open(false);
     let hanging = forget(&notifier, vec![stale(1, "a")]);
     arrivals.recv_timeout(DEADLINE).unwrap();

@@ -26,12 +26,10 @@ pub(crate) async fn follow(vfs: Arc<Vfs>, numbers: IdMap, device: String) {
 
 /// The inode numbers of the working directories that visible processes have on a device.
 fn find(device: &str) -> BTreeSet<u64> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     // No file system is asked, neither this one nor one that hangs.
     let flags = AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT;
-    entries
-        .filter(|entry| entry.file_name().to_str().is_some_and(|it| it.parse::<u32>().is_ok()))
-        .filter_map(|process| statx(CWD, process.path().join("cwd"), flags, StatxFlags::INO).ok())
+    super::directories()
+        .filter_map(|process| statx(CWD, process.join("cwd"), flags, StatxFlags::INO).ok())
         .filter(|dir| format!("{}:{}", dir.stx_dev_major, dir.stx_dev_minor) == device)
         .map(|dir| dir.stx_ino)
         .collect()
