@@ -8,10 +8,11 @@ use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr, SetTime};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::identity::{FileSystemId, Identity, Position};
 use dfs_core::lock;
+use dfs_core::loss::LostLock;
 use dfs_core::range::Range;
 use dfs_core::stores::{ReplicaRecord, Store};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Ino, Result, Seq};
 
 fn missing(what: &str) -> FsError {
     FsError::new(Code::Invalid, format!("message without {what}"))
@@ -287,6 +288,16 @@ pub fn credentials_from(caller: &v1::Caller) -> Credentials {
         None => privileges,
     };
     Credentials { privileges, ..plain }
+}
+
+/// A lost lock to the wire.
+pub fn lost_lock_to(lock: &LostLock) -> v1::LostLock {
+    v1::LostLock { ino: lock.ino.0, dir: lock.dir.0, lapse: lock.lapse.0 }
+}
+
+/// A lost lock from the wire.
+pub fn lost_lock_from(lock: &v1::LostLock) -> LostLock {
+    LostLock { ino: Ino(lock.ino), dir: Ino(lock.dir), lapse: Seq(lock.lapse) }
 }
 
 /// The credentials of a request. Capabilities are sent only if they differ from the user's default.

@@ -194,7 +194,8 @@ fn regression_unsaved_data_of_a_former_holder_moves_to_the_recovery_area() {
             mapping.put(0, b"new");
             log.write_all_at(b"new", 0).unwrap();
             relay.cut();
-            sys::wait_record_lock(&sys::open(&b.at("db/LOCK"), O_RDWR).unwrap()).unwrap();
+            let next = sys::open(&b.at("db/LOCK"), O_RDWR).unwrap();
+            sys::wait_record_lock(&next).unwrap();
             if option == "restart" {
                 Keeper::of(&a).kill();
             }
@@ -217,6 +218,51 @@ fn regression_unsaved_data_of_a_former_holder_moves_to_the_recovery_area() {
             fs::write(a.at("db/map"), "later").unwrap();
         });
     }
+}
+
+#[test]
+fn regression_data_of_a_former_holder_is_saved_unless_that_can_harm_the_next() {
+    type Work = fn(&Path) -> std::io::Result<()>;
+    // What the next holder does in each directory. It keeps the lock of `held`.
+    const NEXT: [(&str, Work); 5] = [
+        ("idle", |dir| fs::copy(dir.join("sub/state"), dir.with_file_name("outside")).map(drop)),
+        ("held", |_| Ok(())),
+        ("written", |dir| fs::write(dir.join("sub/state"), "next")),
+        ("created", |dir| fs::create_dir(dir.join("sub/new"))),
+        ("removed", |dir| fs::remove_file(dir.join("sub/state"))),
+    ];
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts_with_short_sessions();
+        let lock = |mount: &Mount, dir: &str| {
+            let file = sys::open(&mount.at(dir).join("LOCK"), O_RDWR).unwrap();
+            sys::wait_record_lock(&file).map(|()| file).unwrap()
+        };
+        let former = NEXT.map(|(dir, _)| {
+            let files = "printf old | tee LOCK log sub/state";
+            sh(w, &server, &format!("mkdir -p b/{dir}/sub; cd b/{dir}; {files}"));
+            (lock(&a, dir), sys::open(&a.at(dir).join("log"), O_RDWR).unwrap())
+        });
+        former.iter().for_each(|(_, log)| log.write_all_at(b"new", 0).unwrap());
+        a.daemon().stop();
+        let mut next = Vec::new();
+        for (dir, work) in NEXT {
+            let file = lock(&b, dir);
+            work(&b.at(dir)).unwrap();
+            next.extend((dir == "held").then_some(file));
+        }
+        // A periodic commit may have saved a write before the outage.
+        let is_saved = |dir: &&str| fs::read(b.at(dir).join("log")).unwrap() == b"new";
+        let unsaved =
+            ["created", "held", "removed", "written"].into_iter().filter(|it| !is_saved(it));
+        let unsaved = Vec::from_iter(unsaved);
+        a.daemon().resume();
+        let expected = Vec::from_iter(unsaved.iter().map(|dir| format!("/{dir}/log")));
+        wait::until_true(LIMIT, "the data is recovered", || recovered(&a) == expected);
+        wait::until_true(LIMIT, "the harmless data is saved", || is_saved(&"idle"));
+        assert!(!unsaved.iter().any(is_saved));
+        assert_eq!(fs::create_dir(a.at("idle/x")).unwrap_err().raw_os_error(), Some(EIO));
+        w.say(format!("recovered {expected:?}"));
+    });
 }
 
 #[test]

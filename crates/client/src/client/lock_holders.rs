@@ -165,12 +165,14 @@ pub(crate) async fn wait_for_close(client: &Client, targets: &[Ino]) {
     }
 }
 
-/// Whether a lost lock rejects the unsaved data of a file, which has these stamps.
-pub(crate) fn rejects(client: &Client, ino: Ino, stamps: &[Stamp]) -> bool {
-    stamps.iter().any(|stamp| {
-        let lost = lost_holds(client, stamp.position, &[ino]);
-        lost.iter().any(|hold| hold.rejects(*stamp, &inspector(client)))
-    })
+/// The lost holds under which the unsaved data of a file was written, which has these stamps.
+pub(crate) fn lost_over(client: &Client, ino: Ino, stamps: &[Stamp]) -> Vec<Hold> {
+    let over = |stamp: &Stamp| {
+        let mut lost = lost_holds(client, stamp.position, &[ino]);
+        lost.retain(|hold| hold.rejects(*stamp, &inspector(client)));
+        lost
+    };
+    stamps.iter().flat_map(over).collect()
 }
 
 /// Whether a lost lock stops a change of `targets` at `position`, or one that is held can do so.

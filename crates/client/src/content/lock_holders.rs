@@ -1,5 +1,5 @@
-//! Keeps the data of a program that has lost an exclusive lock from reaching the other files in the
-//! lock's directory (`docs/internals/design/lost-locks.md`).
+//! Keeps the data of a program that has lost an exclusive lock from harming the next holder in the
+//! other files of the lock's directory (`docs/internals/design/lost-locks.md`).
 
 use super::file::File;
 use super::file::handle::Handle;
@@ -14,7 +14,7 @@ use crate::pending::queue::fences::current_stamp;
 use crate::types::RecordLock;
 use dfs_core::inode_state::Effect;
 use dfs_core::lock::Kind;
-use dfs_core::loss::{Event, Reason, Stamp};
+use dfs_core::loss::{Event, Hold, Reason, Stamp};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result, sqlite};
 use std::collections::BTreeSet;
@@ -62,16 +62,17 @@ pub(crate) fn changed(services: &Services, ino: Ino, owner: u64) {
     }
 }
 
-/// Rejects the unsaved data and the mapped stores of the programs that have just lost a lock.
-/// Returns the files that they have open for writing.
+/// Marks the unsaved data of the programs that have just lost a lock, and rejects their mapped
+/// stores. Returns the files that they have open for writing.
 pub(super) fn reject_data(services: &Services) -> BTreeSet<Ino> {
     let mut opened = BTreeSet::new();
     for (fh, handle) in services.files.handles.writers() {
         let ino = handle.file.ino;
-        if is_rejected(services, ino, handle.opener.as_slice()) {
+        let lost = lost_over(services, ino, handle.opener.as_slice());
+        if !lost.is_empty() {
             services.client.table().record_loss_of_handle(fh, Loss::Stores);
             handle.base.get().inspect(|base| base.refuse_stores());
-            reject(services, &handle.file);
+            mark(services, &handle.file, &lost);
             opened.insert(ino);
         }
     }
@@ -80,20 +81,22 @@ pub(super) fn reject_data(services: &Services) -> BTreeSet<Ino> {
     opened
 }
 
-/// Rejects the unsaved data of a file if it predates the loss of a lock by one of its authors.
+/// Marks the unsaved data of a file if it predates the loss of a lock by one of its authors.
 pub(super) fn review(services: &Services, file: &Arc<File>) {
     let loss = services.client.pending.holders.last_loss();
     let stamps = file.lock().authors.before(loss);
-    if is_rejected(services, file.ino, &stamps) {
-        reject(services, file);
+    let lost = lost_over(services, file.ino, &stamps);
+    if !lost.is_empty() {
+        mark(services, file, &lost);
     } else if !stamps.is_empty() {
         // An author that exits later must not become a suspect.
         file.lock().authors.clear_up_to(&stamps, loss);
     }
 }
 
-fn is_rejected(services: &Services, ino: Ino, stamps: &[Stamp]) -> bool {
-    lock_holders::rejects(&services.client, ino, stamps) && !has_own_lock(services, ino)
+fn lost_over(services: &Services, ino: Ino, stamps: &[Stamp]) -> Vec<Hold> {
+    let lost = lock_holders::lost_over(&services.client, ino, stamps);
+    if lost.is_empty() || has_own_lock(services, ino) { Vec::new() } else { lost }
 }
 
 /// Whether the rules for a locked file decide about the data of this one.
@@ -117,10 +120,15 @@ pub(super) fn is_same_database((dir, name): &(Ino, Name), other: &(Ino, Name)) -
     *dir == other.0 && sqlite::are_companions(name.as_bytes(), other.1.as_bytes())
 }
 
-fn reject(services: &Services, file: &Arc<File>) {
+/// Records that the unsaved data was written under these holds, and has a commit decide about it.
+fn mark(services: &Services, file: &Arc<File>, lost: &[Hold]) {
     let mut state = file.lock();
-    if state.has_work() && !state.losses.is_rejected() {
-        state.losses.step(Event::Rejected(Reason::LockLost));
+    if !state.has_work() || state.losses.is_rejected() {
+        return;
+    }
+    let known = state.losses.lost_locks().len();
+    lost.iter().for_each(|hold| state.losses.step(Event::WrittenUnder(hold.as_lost_lock())));
+    if state.losses.is_rejected() || state.losses.lost_locks().len() > known {
         drop(state);
         file.changed.notify_waiters();
         // A successor commits all files after its replay.
@@ -140,23 +148,27 @@ pub(super) fn commit_guard(
     let (client, file) = (&services.client, services.files.find(ino));
     let creator = create.and_then(|create| create.stamp);
     let oldest = file.as_ref().and_then(|file| file.lock().authors.oldest());
-    let position = oldest.into_iter().chain(creator.map(|stamp| stamp.position)).min()?;
+    let position = oldest.into_iter().chain(creator.map(|stamp| stamp.position)).min();
     let target = [create.map_or(ino, |create| create.dir)];
-    if !lock_holders::is_under_lock(client, position, &target) {
+    let is_marked = file.as_ref().is_some_and(|file| !file.lock().losses.lost_locks().is_empty());
+    if !is_marked && !lock_holders::is_under_lock(client, position?, &target) {
         return None;
     }
-    let services = Arc::clone(services);
-    Some(Guard::new(move || {
-        let is_rejected = file.as_ref().is_some_and(|file| {
-            review(&services, file);
-            file.lock().losses.is_rejected()
-        });
+    let (services, has_create) = (Arc::clone(services), create.is_some());
+    Some(Guard::with_lost_locks(move || {
+        file.iter().for_each(|file| review(&services, file));
         if let Some(stamp) = creator {
             lock_holders::check_again(&services.client, stamp, &target)?;
         }
-        match is_rejected && has_data {
+        let Some(file) = file.as_ref().filter(|_| has_data) else { return Ok(Vec::new()) };
+        let losses = &mut file.lock().losses;
+        if has_create && !losses.lost_locks().is_empty() {
+            // New names stay fenced.
+            losses.step(Event::Rejected(Reason::LockLost));
+        }
+        match losses.is_rejected() {
             true => Err(FsError::new(Code::Io, Reason::LockLost.to_string())),
-            false => Ok(()),
+            false => Ok(losses.lost_locks().to_vec()),
         }
     }))
 }

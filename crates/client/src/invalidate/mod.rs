@@ -15,7 +15,7 @@ use crate::session::Events;
 use dfs_core::attr::Kind;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::RangeSet;
-use dfs_core::{BootTime, Ino};
+use dfs_core::{BootTime, Ino, Seq};
 use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
 use std::collections::BTreeSet;
@@ -129,6 +129,9 @@ impl Events for Client {
             if has_locks {
                 self.locks.forget(ino);
             }
+            if lost.lapse != 0 {
+                self.pending.holders.set_lapse(ino, Seq(lost.lapse));
+            }
             // Even under an idle right, a lock may have left work that is still unconfirmed.
             lock_holders::lost(self, |hold| hold.ino == ino);
             if !has_locks {
@@ -200,7 +203,7 @@ impl Events for Client {
         lock_holders::lost(self, |_| true);
         let Some(hooks) = self.hooks() else { return };
         for ino in lost {
-            hooks.lost(v1::Lost { ino: ino.0, what: Some(v1::lost::What::Locks(true)) });
+            hooks.lost(v1::Lost { ino: ino.0, what: Some(v1::lost::What::Locks(true)), lapse: 0 });
         }
         hooks.session_replaced();
     }

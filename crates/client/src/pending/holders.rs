@@ -7,7 +7,7 @@ use super::journal::{HoldEntry, Record, Slot};
 use super::queue::Queue;
 use crate::handover::{Key, Kind};
 use dfs_core::loss::{Hold, Holds};
-use dfs_core::{Code, FsError, Ino, sqlite};
+use dfs_core::{Code, FsError, Ino, Seq, sqlite};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -82,6 +82,11 @@ impl Holders {
             all.release(key, position);
         }
         true
+    }
+
+    /// Records the lapse in which the locks on a file were lost. Call it before `lose`.
+    pub(crate) fn set_lapse(&self, ino: Ino, lapse: Seq) {
+        self.state.lock().holds.set_lapse(ino, lapse);
     }
 
     /// Records the loss of some holds. `processes` are the running ones.

@@ -201,7 +201,7 @@ fn held(request: &v1::ReclaimReq) -> Vec<v1::Lost> {
     let grants = request.grants.iter().map(|grant| (grant.ino, What::Fence(grant.fence)));
     let locked: BTreeSet<u64> = request.locks.iter().map(|lock| lock.ino).collect();
     let locks = locked.into_iter().map(|ino| (ino, What::Locks(true)));
-    grants.chain(locks).map(|(ino, what)| v1::Lost { ino, what: Some(what) }).collect()
+    grants.chain(locks).map(|(ino, what)| v1::Lost { ino, what: Some(what), lapse: 0 }).collect()
 }
 
 fn report(session: &Session, lost: Vec<v1::Lost>) {

@@ -260,7 +260,8 @@ fn regression_refused_claim_is_lost_before_the_reclaim_ends() {
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.fate("reclaim_done", Fate::LoseAnswer);
         fake.with(|s| {
-            s.refused_claims = vec![v1::Lost { ino: 5, what: Some(v1::lost::What::Locks(true)) }];
+            s.refused_claims =
+                vec![v1::Lost { ino: 5, what: Some(v1::lost::What::Locks(true)), lapse: 0 }];
             (s.leader_epoch, s.reclaim) = (2, true);
             s.stream = None;
         });

@@ -1,5 +1,7 @@
 //! The losses of one file: its unsaved data, its record locks and its version.
 
+use crate::limits::LOST_LOCKS_MAX;
+use crate::{Ino, Seq};
 use std::fmt;
 
 /// What was lost.
@@ -93,6 +95,18 @@ impl fmt::Display for Reason {
     }
 }
 
+/// A lost lock under which data was written. The server accepts that data only if no other client
+/// holds the lock, or has changed anything in its directory or below.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LostLock {
+    /// The locked file.
+    pub ino: Ino,
+    /// Its directory.
+    pub dir: Ino,
+    /// The lapse of the session in which it was lost.
+    pub lapse: Seq,
+}
+
 /// An input of [`FileLosses::step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -110,6 +124,8 @@ pub enum Event {
     Endangered(Reason),
     /// The unsaved data must not be committed.
     Rejected(Reason),
+    /// The unsaved data was written under a lost lock. `None`: the server cannot check that lock.
+    WrittenUnder(Option<LostLock>),
     /// No data is unsaved.
     Clean,
     /// The unsaved data starts to move to the recovery area.
@@ -135,6 +151,7 @@ pub struct FileLosses {
     position: u64,
     losses: Vec<Loss>,
     is_rejected: bool,
+    lost_locks: Vec<LostLock>,
     is_moving: bool,
     reason: Reason,
     lease_lost_at: Option<u64>,
@@ -170,6 +187,11 @@ impl FileLosses {
         self.admit(self.position, Access::Commit) == Verdict::Recover
     }
 
+    /// The lost locks that each commit of the unsaved data must name.
+    pub fn lost_locks(&self) -> &[LostLock] {
+        &self.lost_locks
+    }
+
     /// Whether the first attempt to move the data to the recovery area is running.
     pub fn is_moving(&self) -> bool {
         self.is_moving
@@ -203,17 +225,28 @@ impl FileLosses {
                 self.is_rejected = true;
                 self.step(Event::Endangered(reason));
             }
-            Event::Clean => (self.is_rejected, self.reason) = (false, Reason::Conflict),
+            Event::WrittenUnder(Some(lock)) if self.lost_locks.contains(&lock) => {}
+            Event::WrittenUnder(Some(lock)) if self.lost_locks.len() < LOST_LOCKS_MAX => {
+                self.lost_locks.push(lock);
+                self.step(Event::Endangered(Reason::LockLost));
+            }
+            Event::WrittenUnder(_) => self.step(Event::Rejected(Reason::LockLost)),
+            Event::Clean => {
+                (self.is_rejected, self.reason) = (false, Reason::Conflict);
+                self.lost_locks.clear();
+            }
             Event::MoveBegan => {
                 self.add(Cause::Data, true);
                 (self.is_rejected, self.is_moving) = (false, true);
             }
             Event::FoundOnServer => {
                 self.losses.retain(|loss| !loss.is_retractable);
+                self.lost_locks.clear();
                 self.reason = Reason::Conflict;
             }
             Event::Moved => {
                 self.losses.iter_mut().for_each(|loss| loss.is_retractable = false);
+                self.lost_locks.clear();
                 self.reason = Reason::Conflict;
             }
             Event::AttemptEnded => self.is_moving = false,

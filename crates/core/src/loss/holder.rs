@@ -1,6 +1,7 @@
 //! Stops the holder of a lost exclusive lock, because it may lock one file and write others.
 
-use crate::Ino;
+use super::LostLock;
+use crate::{Ino, Seq};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -127,7 +128,9 @@ pub struct Hold {
     pub span: Range<u64>,
     /// The position at which the mount has learned of the loss.
     pub lost_at: u64,
-    /// The processes that existed then. They cannot have inherited a newer lock.
+    /// The lapse of the session in which it was lost, if the server has named that.
+    pub lapse: Option<Seq>,
+    /// The processes that existed at the loss. They cannot have inherited a newer lock.
     pub older_processes: Arc<BTreeSet<u32>>,
 }
 
@@ -135,6 +138,11 @@ impl Hold {
     /// Whether its program still relies on it.
     pub fn is_open(&self) -> bool {
         self.span.end == OPEN
+    }
+
+    /// This lost lock as the server needs to know it, if all of that is known.
+    pub fn as_lost_lock(&self) -> Option<LostLock> {
+        Some(LostLock { ino: self.ino, dir: self.dir?, lapse: self.lapse? })
     }
 
     /// Whether the program had released the lock before the mount learned of the loss.
@@ -255,6 +263,12 @@ impl Holds {
         let own = self.lost.iter_mut().filter(|it| (it.ino, it.owner) == key && it.is_open());
         own.for_each(|hold| hold.span.end = position);
         self.limit_lost();
+    }
+
+    /// Records the lapse in which the holds on a file were lost. Call it before `lose`.
+    pub fn set_lapse(&mut self, ino: Ino, lapse: Seq) {
+        let own = self.held.values_mut().chain(&mut self.released).filter(|it| it.ino == ino);
+        own.for_each(|hold| hold.lapse = Some(lapse));
     }
 
     /// Records the loss of the holds for which `is_meant` is true, and returns them.

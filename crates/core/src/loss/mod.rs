@@ -13,5 +13,5 @@
 mod file;
 mod holder;
 
-pub use file::{Access, Cause, Event, FileLosses, Reason, Verdict};
+pub use file::{Access, Cause, Event, FileLosses, LostLock, Reason, Verdict};
 pub use holder::{Author, Authors, Descriptor, Hold, Holds, Process, Processes, Stamp, lineage};

@@ -83,6 +83,7 @@ use data::write::Writer;
 use dfs_core::access::Credentials;
 use dfs_core::callback::Key;
 use dfs_core::extent::ObjectName;
+use dfs_core::loss::LostLock;
 use dfs_core::name::Name;
 use dfs_core::quota::{Account, Limits};
 use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId};
@@ -129,6 +130,8 @@ pub struct Caller {
     pub precondition: Option<ClientBaseline>,
     /// The lapse up to which the client has checked the request against its losses, if it says so.
     pub checked_lapse: Option<Seq>,
+    /// The lost locks under which the data of a commit was written.
+    pub lost_locks: Vec<LostLock>,
 }
 
 /// The state on which a client has applied a change ahead of the server.
@@ -248,6 +251,7 @@ impl NameServer {
                 version: caller.expected_version,
             }),
             checked_lapse: caller.guarded.then_some(Seq(caller.last_lapse)),
+            lost_locks: caller.lost_locks.iter().map(dfs_proto::convert::lost_lock_from).collect(),
         }
     }
 

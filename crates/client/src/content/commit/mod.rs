@@ -240,6 +240,12 @@ impl Committer {
                 Err(e) if e.code == Code::Fenced => {
                     self.services.dispatcher.step(file, Event::Revoked(job.held.fence));
                 }
+                Err(e)
+                    if e.code == Code::WouldBlock
+                        && !file.lock().losses.lost_locks().is_empty() =>
+                {
+                    file.lock().losses.step(loss::Event::Rejected(Reason::LockLost));
+                }
                 // The rescue finds out whether the commit has arrived.
                 Err(e)
                     if e.code == Code::Io

@@ -18,6 +18,7 @@ use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order, Record, Sta
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::probe_of_commit;
+use dfs_proto::convert;
 use dfs_proto::v1::{Caller, one_call};
 use fences::FenceState;
 use parking_lot::Mutex;
@@ -241,7 +242,9 @@ impl Place {
             (caller.expected_version, caller.last_lapse) = own.value.sending.precondition;
             (own.value.guard.clone(), own.value.lock_guards.clone())
         });
-        guard.iter().chain(&lock_guards).try_for_each(Guard::check)?;
+        for guard in guard.iter().chain(&lock_guards) {
+            caller.lost_locks.extend(guard.lost_locks()?.iter().map(convert::lost_lock_to));
+        }
         if guard.is_some() {
             (caller.guarded, caller.last_lapse) = (true, last_lapse);
         }

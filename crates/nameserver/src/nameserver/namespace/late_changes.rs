@@ -106,7 +106,10 @@ pub(super) fn record(
     machines.absences.changed(now, sid, targets(intents));
     if !mutation.op.only_sets_attributes() {
         let (author, seq) = machines.author_now(sid);
-        targets(intents).chain(created).for_each(|ino| machines.authors.changed(ino, author, seq));
+        let changed = intents.iter().filter(|(_, hold)| *hold == Hold::Exclusive);
+        for ino in changed.map(|(key, _)| key.ino()).chain(created) {
+            machines.authors.changed(ino, author, seq);
+        }
     }
     if let Some(ino) = created.filter(|_| machines.absences.has_just_returned(now, sid)) {
         machines.absences.touch(sid, ino, Timestamp::default());

@@ -14,6 +14,7 @@ pub(crate) mod delegate;
 pub(crate) mod dry_runs;
 pub mod history;
 mod late_changes;
+mod late_data;
 pub(crate) mod late_journals;
 pub(crate) mod lock_check;
 pub(crate) mod lookups;

@@ -6,7 +6,7 @@
 use super::access::{Access, is_denied};
 use super::lock_check::LockCheck;
 use super::lookups::FIRST_PAGE;
-use super::{late_changes, late_journals};
+use super::{late_changes, late_data, late_journals};
 use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::changes::ChangedItems;
@@ -189,6 +189,9 @@ impl Mutator {
             && late_journals::is_suspect(&self.state, caller, guard)
         {
             Box::pin(late_journals::check(&self.state, &self.access, caller, *guard)).await?;
+        }
+        if !caller.lost_locks.is_empty() {
+            Box::pin(late_data::check(&self.state, &self.access, caller)).await?;
         }
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) =

@@ -36,9 +36,11 @@ fn millis(d: Duration) -> u32 {
 pub(super) fn lost_to(item: LostItem) -> v1::Lost {
     match item {
         LostItem::Grant { ino, fence } => {
-            v1::Lost { ino: ino.0, what: Some(lost::What::Fence(fence.0)) }
+            v1::Lost { ino: ino.0, what: Some(lost::What::Fence(fence.0)), lapse: 0 }
         }
-        LostItem::Locks { ino } => v1::Lost { ino: ino.0, what: Some(lost::What::Locks(true)) },
+        LostItem::Locks { ino } => {
+            v1::Lost { ino: ino.0, what: Some(lost::What::Locks(true)), lapse: 0 }
+        }
     }
 }
 
@@ -143,9 +145,13 @@ impl Sessions {
         let features = negotiate::common(&attach.features);
         let delegates = features.contains(&negotiate::DELEGATION);
         let (stream, queue) = machines.outboxes.open(sid, features);
+        let with_lapse = |lost: v1::Lost| {
+            let lapse = machines.lapses.of_lock_loss(sid, dfs_core::Ino(lost.ino));
+            v1::Lost { lapse: lapse.unwrap_or_default().0, ..lost }
+        };
         let attached = v1::Attached {
             fail: None,
-            lost: lost.into_iter().map(lost_to).collect(),
+            lost: lost.into_iter().map(lost_to).map(with_lapse).collect(),
             leader_epoch: self.state.leader_epoch.into(),
             reclaim,
             relaxed: self.state.settings.durability == Durability::Relaxed,

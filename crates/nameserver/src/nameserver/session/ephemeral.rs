@@ -87,6 +87,7 @@ impl EphemeralSession {
             who,
             precondition: None,
             checked_lapse: None,
+            lost_locks: Vec::new(),
             is_ephemeral: true,
         }
     }

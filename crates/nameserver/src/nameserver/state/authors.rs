@@ -1,4 +1,4 @@
-//! Which clients have recently changed the content or names of each inode. Does no I/O.
+//! Which clients have recently changed the content, entries or names of each inode. Does no I/O.
 
 use dfs_core::{Fence, Ino, Seq};
 use lru::LruCache;
@@ -72,6 +72,13 @@ impl Authors {
         };
         (other >= since || is_complete || since > self.horizon).then_some(other >= since)
     }
+
+    /// The inodes that other clients have changed since `since`, if all of them are known.
+    pub(crate) fn changed_by_others(&self, me: Author, since: Seq, now: Seq) -> Option<Vec<Ino>> {
+        let last_other = |it: &Record| if it.author == me { it.others } else { it.own };
+        let changed = self.records.iter().filter(|(_, record)| last_other(record) >= since);
+        (self.horizon < since && since <= now).then(|| changed.map(|(ino, _)| *ino).collect())
+    }
 }
 
 #[cfg(test)]
@@ -101,6 +108,16 @@ mod tests {
                 [author == A, false]
             );
         }
+    }
+
+    #[test]
+    fn changes_of_others_are_listed_only_if_none_can_be_missing() {
+        let mut all = Authors::new(Seq(10));
+        for (ino, author, now) in [(1, B, 15), (2, A, 30), (3, B, 30), (3, A, 40)] {
+            all.changed(Ino(ino), author, Seq(now));
+        }
+        let since = |seq| all.changed_by_others(A, Seq(seq), Seq(100));
+        assert_eq!([10, 20, 31, 200].map(since), [None, Some(vec![Ino(3)]), Some(vec![]), None]);
     }
 
     #[test]

@@ -52,10 +52,15 @@ impl Lapses {
         }
     }
 
+    /// The lapse of the latest such loss.
+    pub(crate) fn of_lock_loss(&self, sid: SessionId, ino: Ino) -> Option<Seq> {
+        self.lock_losses.get(&sid)?.get(&ino).copied()
+    }
+
     /// Whether a client that has handled the lapses up to `handled` knows of such a loss.
     pub(crate) fn is_lock_loss_known(&self, sid: SessionId, ino: Ino, handled: Seq) -> bool {
-        let lapse = self.lock_losses.get(&sid).and_then(|losses| losses.get(&ino));
-        lapse.is_some_and(|lapse| *lapse <= handled) && handled <= self.last(sid)
+        self.of_lock_loss(sid, ino).is_some_and(|lapse| lapse <= handled)
+            && handled <= self.last(sid)
     }
 
     pub(crate) fn forget(&mut self, sid: SessionId) {
