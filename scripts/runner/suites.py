@@ -16,7 +16,7 @@ from jobs import ROOT, Job, Tier
 TEST_TIMEOUT_S = 15 * 60
 SUITE_TIMEOUT_S = 45 * 60
 # The last fixed seed of each tier. The scenarios repeat every 64 seeds.
-LAST_SEEDS = {Tier.DEFAULT: 16, Tier.ALL: 128, Tier.LONG: 300}
+LAST_SEEDS = {Tier.DEFAULT: 16, Tier.ALL: 64, Tier.LONG: 300}
 
 
 @dataclass(frozen=True)
