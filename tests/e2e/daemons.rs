@@ -9,8 +9,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// The limit on wake-ups per second of an idle program. Renewals, pings and their timers cause 2.
-const WAKES_MAX: f64 = 3.0;
+/// The limits on wake-ups per second of an idle server and mount. With TLS, renewals, pings and
+/// their timers cause 2.2 and 2.8. The test's own queries add up to 1.3 in the server.
+const WAKES_MAX: [f64; 2] = [4.0, 3.5];
 
 #[test]
 fn daemons_reopen_their_logs_on_sighup() {
@@ -127,7 +128,7 @@ fn idle_daemons_rarely_wake_up() {
             after[n].iter().map(added).sum::<u64>() as f64 / seconds
         });
         assert!(both.iter().all(|process| process.is_alive()));
-        assert!(rates.iter().all(|rate| *rate < WAKES_MAX), "server and mount: {rates:?}");
+        assert!([0, 1].into_iter().all(|n| rates[n] < WAKES_MAX[n]), "server and mount: {rates:?}");
         w.say(format!("wake-ups per second: server {:.1}, mount {:.1}", rates[0], rates[1]));
     });
 }
