@@ -224,7 +224,7 @@ impl Services {
         let user = self.user(user);
         let counts = self.server.traffic.program(&user.client);
         let mut source = Incoming { counts, stream, link, first: Some(first), end: false };
-        let attr = self.paths.store(&user, &place, how, &mut source).await?;
+        let attr = Box::pin(self.paths.store(&user, &place, how, &mut source)).await?;
         Ok(node_rep(&place, attr))
     }
 }

@@ -147,7 +147,8 @@ impl Services {
         let mtime = mtime.map(|at| time_from(Some(at))).transpose()?;
         let how = StoreOptions { mode, mtime, if_version: Some(0), ..StoreOptions::default() };
         let mut source = SinglePiece(Some(Piece::Data(data, Some(crc))));
-        Ok((self.paths.store(user, &place_from(place)?, how, &mut source).await?, Vec::new()))
+        let attr = Box::pin(self.paths.store(user, &place_from(place)?, how, &mut source)).await?;
+        Ok((attr, Vec::new()))
     }
 }
 

@@ -210,7 +210,7 @@ impl Services {
             Some(block) => {
                 self.paths.store_resumable((&user, &place), how, (size, block), &mut client).await?
             }
-            None => self.paths.store(&user, &place, how, &mut client).await?,
+            None => Box::pin(self.paths.store(&user, &place, how, &mut client)).await?,
         };
         Ok(UploadRep { node: Some(node(&place.path(), &Some(attr))), ..UploadRep::default() })
     }
