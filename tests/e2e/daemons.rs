@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(120);
 /// The limits on wake-ups per second of an idle server and mount. With TLS, renewals, pings and
-/// their timers cause 2.2 and 2.8. The test's own queries add up to 1.3 in the server.
+/// their timers cause 2.2 and 2.8. Just after this test's queries, the server has up to 3.5.
 const WAKES_MAX: [f64; 2] = [4.0, 3.5];
 
 #[test]
