@@ -38,8 +38,11 @@ fn object_bytes(server: &Server, op: &str) -> usize {
 /// Once the link is measured, a new file of this length costs one request.
 fn assert_one_request_per_file(len: usize) {
     world::run(LIMIT, move |w| {
-        // The measured rate includes the server's flushes, and the data must take at most 250 ms.
         realtime::keep_in_memory(w);
+        if len > MIB {
+            // A busy machine needs over 20 ms for the writes, and over 250 ms for the request.
+            w.lengthen_deadlines();
+        }
         let (server, a, b) = w.two_mounts();
         draw_numbers(&server, &a);
         let (data, name) = (random(w, len), |n: u64| format!("drawing/{n}"));

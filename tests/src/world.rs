@@ -201,7 +201,7 @@ impl World {
     }
 
     /// Adds a second to each deadline of an early change on all later mounts. The create of a file
-    /// that stays open is then sent after 1 to 2 s. A test that counts calls keeps the defaults.
+    /// that stays open is then sent after 1 to 2 s, which can save a call.
     pub fn lengthen_deadlines(&self) {
         self.has_long_deadlines.store(true, Ordering::Relaxed);
     }

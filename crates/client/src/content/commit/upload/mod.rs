@@ -15,6 +15,7 @@ use crate::content::file::view::View;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::task::{off_thread, slot_or_error, try_join_all};
+use crate::early_deadline::early_deadline;
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::HeldLease;
 use dfs_core::limits::STRIPE_UNIT;
@@ -48,7 +49,8 @@ impl Uploader {
         let bytes = pieces.iter().map(Piece::bytes).sum();
         let is_possible = self.services.client.session.packs_commits() && !rpc.has_stores();
         let slot = || rpc.window.transfer().try_slot(bytes);
-        Some((attached, (is_possible && rpc.window.delivers(bytes, ATTACHED_MAX)).then(slot)??))
+        let is_quick = rpc.window.delivers(bytes, early_deadline(ATTACHED_MAX));
+        Some((attached, (is_possible && is_quick).then(slot)??))
     }
 
     /// A version number for the objects of a commit.
