@@ -158,6 +158,22 @@ fn guarded_change_is_refused_if_a_lapse_has_overtaken_it() {
     });
 }
 
+#[test]
+fn regression_invented_loss_of_a_lock_reveals_no_activity() {
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start(dir.path()).await;
+        let mut a = Client::connect(&server, 1).await;
+        let Attr { ino, content_ver: lapse, .. } = a.make("f", b"data").await;
+        let lost_locks = vec![LostLock { ino, dir: 1, lapse }];
+        let caller = Some(Caller { lost_locks, ..a.next_caller() });
+        let request = SetAttrReq { caller, ..chmod(ino, 0o600, None) };
+        let reply = a.meta.set_attr(request).await.unwrap().into_inner().into_result();
+        let refusal = reply.unwrap_err();
+        assert!(refusal.message.contains("loss of a lock on inode"), "{refusal}");
+    });
+}
+
 /// Requests a lease on the current version in place of a lost one.
 async fn rescue(client: &mut Client, name: &str, fence: u64) -> Result<Grant, Code> {
     let Attr { ino, content_ver: base_ver, .. } = client.lookup(name).await.attr.unwrap();

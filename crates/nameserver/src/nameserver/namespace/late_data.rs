@@ -20,6 +20,9 @@ pub(super) async fn check(state: &Arc<State>, access: &Arc<Access>, caller: &Cal
     require!(caller.lost_locks.len() <= LOST_LOCKS_MAX, Invalid, "too many lost locks");
     access.prepare_name_index().await;
     for &LostLock { ino, dir, lapse } in &caller.lost_locks {
+        // Otherwise a client could watch the activity in any directory.
+        let is_recorded = state.inspect().lapses.of_lock_loss(caller.sid, ino) == Some(lapse);
+        require!(is_recorded, WouldBlock, "the loss of a lock on inode {ino} is unknown");
         let is_visible = [ino, dir].into_iter().all(|it| access.check_scope(caller, it).is_ok());
         require!(is_visible, WouldBlock, "the file of a lost lock is out of reach");
         let _suspension = lock_rights::suspend(state, ino..=ino).await;
@@ -34,8 +37,11 @@ pub(super) async fn check(state: &Arc<State>, access: &Arc<Access>, caller: &Cal
             fail!(WouldBlock, "the changes since the loss of a lock are unknown");
         };
         let shared = Arc::clone(state);
-        let search =
-            state.spawn_blocking(async move { contains_any(&*shared.store, dir, changed) });
+        let search = state.spawn_blocking(async move {
+            let store = &*shared.store;
+            let is_in_place = ino == dir || store.names_of(ino)?.iter().any(|it| it.dir == dir);
+            if is_in_place { contains_any(store, dir, changed) } else { Ok(true) }
+        });
         let is_changed = search.await.unwrap_or(Ok(true))?;
         require!(!is_changed, WouldBlock, "another client has worked in directory {dir}");
     }
