@@ -2,11 +2,16 @@
 
 use dfs_client::vfs::Vfs;
 use fuser::{InitFlags, KernelConfig};
+use std::time::Duration;
 
 /// Maximum size of a read or write request; the largest that Linux allows.
 pub(super) const MAX_WRITE: u32 = 1 << 20;
 /// Maximum concurrent background requests (read-ahead, asynchronous direct I/O).
 const MAX_BACKGROUND: u16 = 128;
+/// The seconds after which an unanswered request aborts a mount, since Linux 6.14; 0: never.
+const DEFAULT_TIMEOUT: &str = "/proc/sys/fs/fuse/default_request_timeout";
+/// The longest timeout that a mount can choose instead. It cannot turn the timeout off.
+const TIMEOUT_MAX: Duration = Duration::from_secs(u16::MAX as u64);
 
 /// The capabilities to request, each with the effect of its absence. Deliberately omitted:
 /// WRITEBACK_CACHE (the kernel would ignore our sizes), AUTO_INVAL_DATA (it would drop pages after
@@ -46,6 +51,11 @@ pub fn configure(config: &mut KernelConfig, vfs: &Vfs) {
         if config.add_capabilities(*flag).is_err() {
             tracing::warn!(?flag, "this kernel lacks a FUSE feature: {without}");
         }
+    }
+    // A program may wait for a lock or for the server as long as it likes.
+    let has_timeout = std::fs::read_to_string(DEFAULT_TIMEOUT).is_ok_and(|it| it.trim() != "0");
+    if has_timeout && config.set_request_timeout(TIMEOUT_MAX).is_err() {
+        tracing::warn!("cannot raise the kernel's timeout: a long wait aborts the mount");
     }
     // Both only fail for values out of the range fuser supports.
     if config.set_max_write(MAX_WRITE).is_err()
