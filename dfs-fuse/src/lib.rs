@@ -32,7 +32,7 @@ pub mod restart;
 pub use cache::{caches, holder, location, registry};
 pub use command::{cli, help, source};
 pub use lifecycle::{control, daemon, daemonize, reach, shutdown, signals, watchdog};
-pub use mount::{helpers, mounting, remount, unmount, utab};
+pub use mount::{helpers, mounting, placeholder, remount, unmount, utab};
 pub use process::{isolated, mountinfo, task_status};
 pub use requests::{busy_poll, callers, waitlist};
 

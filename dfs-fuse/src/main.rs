@@ -2,7 +2,7 @@
 //! is what mount(8) and umount(8) call.
 
 use dfs_fuse::cli::{self, Invocation};
-use dfs_fuse::{caches, daemon, help, helpers, remount, restart, unmount};
+use dfs_fuse::{caches, daemon, help, helpers, placeholder, remount, restart, unmount};
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -11,6 +11,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     dfs_core::version::set_commit(option_env!("DFS_COMMIT"));
     let arguments = Vec::from_iter(std::env::args_os());
+    placeholder::run_if_requested(&arguments);
     let result = restart::command(&arguments).unwrap_or_else(|| match cli::parse(arguments)? {
         Invocation::Help => {
             print!("{}", help::text());

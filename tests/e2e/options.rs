@@ -6,6 +6,7 @@ use dfs_tests::{fusectl, programs, shell, sys, wait, world};
 use nix::libc;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, Statfs, statfs};
 use nix::unistd::{Pid, getpgid, getpgrp, getsid};
 use std::path::Path;
 use std::process::Command;
@@ -66,14 +67,30 @@ fn options_mount_in_the_background_waits_for_the_server() {
         assert!(output.status.success(), "{}", shell::describe(&output));
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(text.contains("mounting in the background"), "{text}");
-        assert!(fusectl::mounted(mount.path()).is_none());
+        let beneath = std::fs::write(mount.at("hidden"), b"x").unwrap_err();
+        assert_eq!(beneath.raw_os_error(), Some(nix::libc::ENOTCONN));
         server.start();
-        wait::until_true(LIMIT, "the mount", || fusectl::mounted(mount.path()).is_some());
+        let is_served = |it: Statfs| it.filesystem_type() == FUSE_SUPER_MAGIC;
+        wait::until_true(LIMIT, "the mount", || statfs(mount.path()).is_ok_and(is_served));
         std::fs::write(mount.at("f"), b"x").unwrap();
         let daemon = Process::find("dfs-fuse", mount.path()).expect("a daemon");
         umount2(mount.path(), MntFlags::empty()).unwrap();
         wait::until_true(LIMIT, "the daemon to exit", || !daemon.is_alive());
+        assert!(fusectl::mounted(mount.path()).is_none(), "the placeholder is gone");
         w.say("mounted when the server started");
+    });
+}
+
+#[test]
+fn unmount_ends_a_mount_that_waits_in_the_background() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        server.kill();
+        let (mount, output) = w.mount_builder(&server, "a").option("bg").attempt();
+        assert!(output.status.success(), "{}", shell::describe(&output));
+        let daemon = Process::find("dfs-fuse", mount.path()).expect("a daemon");
+        umount2(mount.path(), MntFlags::empty()).unwrap();
+        wait::until_true(LIMIT, "the daemon to exit", || !daemon.is_alive());
     });
 }
 

@@ -15,7 +15,7 @@ use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::{reach, signals, watchdog};
 use crate::logs;
 use crate::metrics::Endpoint;
-use crate::mount::{mounting, personal};
+use crate::mount::{mounting, personal, placeholder};
 use crate::notifier::Notifier;
 use crate::requests::callers;
 use dfs_client::config::{Address, Config};
@@ -109,8 +109,10 @@ pub(crate) fn connect(
     reporter: &mut Reporter,
 ) -> Result<Arc<Shutdown>> {
     let args = &plan.args;
-    if args.options.background {
-        wait_for_server(&args.source.server, reporter)?;
+    if args.options.background && !wait_for_server(plan, reporter)? {
+        tracing::info!("unmounted before the server was reached");
+        lock.finish(None);
+        std::process::exit(0);
     }
     let runtime = start_runtime()?;
     let _inside = runtime.enter();
@@ -159,16 +161,27 @@ fn configure_process() {
 }
 
 /// Waits for a server that cannot be reached yet, in the background. A signal ends the process.
-fn wait_for_server(server: &Address, reporter: &mut Reporter) -> Result<()> {
+/// Returns false if the mount point was unmounted meanwhile.
+fn wait_for_server(plan: &Plan, reporter: &mut Reporter) -> Result<bool> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let fail = |e: std::io::Error| Failure::system(format!("cannot wait for the server: {e}"));
     let runtime = runtime.map_err(fail)?;
     signals::may_end(true).map_err(|e| fail(e.into()))?;
-    runtime.block_on(reach::wait_for(server, |failure| {
+    let server = &plan.args.source.server;
+    let mut is_reached = true;
+    if let Err(failure) = runtime.block_on(reach::server(server)) {
+        placeholder::cover(plan.args.listed_source(), &plan.mountpoint)?;
         tracing::warn!(%failure, "waiting for the server to mount");
         reporter.later(&format!("{failure}: mounting in the background"));
-    }));
-    signals::may_end(false).map_err(|e| fail(e.into()))
+        is_reached = runtime.block_on(async {
+            tokio::select! {
+                () = reach::wait_for(server) => true,
+                () = placeholder::unmounted(&plan.mountpoint) => false,
+            }
+        });
+    }
+    signals::may_end(false).map_err(|e| fail(e.into()))?;
+    Ok(is_reached)
 }
 
 /// A thread that drives the client's tasks for the rest of the process.

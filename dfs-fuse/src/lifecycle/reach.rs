@@ -28,13 +28,10 @@ pub async fn server(address: &Address) -> Result<()> {
     Err(failure(why + &hint.unwrap_or_default()))
 }
 
-/// Retries [`server`] until it succeeds. `failed` is called with the first failure.
-pub async fn wait_for(address: &Address, failed: impl FnOnce(&Failure)) {
-    let (mut failed, mut pause) = (Some(failed), Duration::ZERO);
-    while let Err(failure) = server(address).await {
-        if let Some(failed) = failed.take() {
-            failed(&failure);
-        }
+/// Retries [`server`] until it succeeds.
+pub(super) async fn wait_for(address: &Address) {
+    let mut pause = Duration::ZERO;
+    while server(address).await.is_err() {
         pause = BACKOFF.after(pause);
         tokio::time::sleep(pause).await;
     }

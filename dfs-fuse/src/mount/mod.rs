@@ -3,6 +3,7 @@
 pub mod helpers;
 pub mod mounting;
 pub(crate) mod personal;
+pub mod placeholder;
 pub mod remount;
 pub mod unmount;
 pub mod utab;

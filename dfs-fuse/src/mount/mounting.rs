@@ -47,13 +47,18 @@ fn resolve(path: &Path) -> std::io::Result<PathBuf> {
 /// Detaches the dead mounts on a mount point, just before the next mount.
 pub(crate) fn remove_dead(mountpoint: &Path) -> std::io::Result<()> {
     for _ in 0..DEAD_MAX {
-        if !inspect(mountpoint).is_err_and(|error| is_dead(&error)) {
+        if !has_dead(mountpoint) {
             return Ok(());
         }
         detach(mountpoint)
             .map_err(|e| std::io::Error::other(format!("cannot remove its dead mount: {e}")))?;
     }
     Err(std::io::Error::other("it holds too many dead mounts"))
+}
+
+/// Whether the top mount on a mount point has lost its daemon.
+pub(super) fn has_dead(mountpoint: &Path) -> bool {
+    inspect(mountpoint).is_err_and(|error| is_dead(&error))
 }
 
 /// The attributes of `path`. The kernel may have cached those of a dead mount's root, so a dfs
@@ -180,17 +185,19 @@ fn threads() -> usize {
     processors.clamp(THREADS_MIN, THREADS_MAX)
 }
 
+/// The options that set the source and the type in the mount table.
+pub(super) fn identity(source: &str) -> Vec<MountOption> {
+    // fuser passes `Subtype` on to fusermount3 only.
+    vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM("subtype=dfs".to_owned())]
+}
+
 /// The fuser session configuration. As with mount(8), a mount by root allows other users, devices
 /// and set-user-id files by default; a user's mount does not.
 pub fn config(args: &MountArgs) -> Config {
     let root = nix::unistd::geteuid().is_root();
     let (options, flags, source) = (&args.options, &args.options.flags, args.listed_source());
-    let mut list = vec![
-        MountOption::FSName(source.to_owned()),
-        // fuser passes `Subtype` on to fusermount3 only.
-        MountOption::CUSTOM("subtype=dfs".to_owned()),
-        MountOption::DefaultPermissions,
-    ];
+    let mut list = identity(source);
+    list.push(MountOption::DefaultPermissions);
     let mut choose = |yes, on, off| list.push(if yes { on } else { off });
     choose(options.read_only, MountOption::RO, MountOption::RW);
     choose(flags.dev.unwrap_or(root), MountOption::Dev, MountOption::NoDev);

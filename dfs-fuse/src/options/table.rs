@@ -85,8 +85,9 @@ sections! { |o, text|
         "hard" => o.patience = RetryPolicy::Hard,
         "soft" => o.patience = RetryPolicy::Soft(JEOPARDY),
         "soft=TIME" => o.patience = RetryPolicy::Soft(value::time(text)?);
-        /// If the server is unreachable at mount time, return and keep trying until the daemon is
-        /// killed, or fail within 5 s. Default: `fg`
+        /// If the server is unreachable at mount time, return and keep trying until it is
+        /// unmounted, or fail within 5 s. While `bg` waits, every access to the mount point fails.
+        /// Default: `fg`
         "bg" => o.background = true, "fg" => o.background = false;
         /// [Continue](../guide/mount.md#surviving-a-crash-or-an-upgrade) after a crash or an upgrade
         /// of the daemon. `auto` does so unless `passthrough=on` or `write_back=on` is given.
