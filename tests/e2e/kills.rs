@@ -9,6 +9,7 @@ mod early;
 mod new_directories;
 mod new_names;
 mod notifying;
+mod one_winner;
 mod power;
 mod refused;
 mod relaxed;

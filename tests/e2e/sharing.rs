@@ -135,7 +135,9 @@ fn sharing_symbolic_links_need_no_round_trip_and_are_visible_at_once() {
     static CREATED: AtomicUsize = AtomicUsize::new(0);
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
-        without_round_trip((&server, &writer), &files(&writer)[..2], |file| {
+        fs::create_dir(writer.at("links")).unwrap();
+        fs::write(writer.at("links/f"), "").unwrap();
+        without_round_trip((&server, &writer), &[writer.at("links/f")], |file| {
             let link = file.with_file_name(CREATED.fetch_add(1, Ordering::Relaxed).to_string());
             symlink(file, &link).unwrap();
             lchown(&link, Some(fs::metadata(file).unwrap().uid()), None).unwrap();
@@ -172,7 +174,7 @@ fn sharing_chmod_of_a_file_with_extended_attributes_needs_no_round_trip() {
 
 /// Like `echo x >FILE`, which closes the empty file and writes through a duplicate descriptor.
 fn redirect(path: &Path, text: &str) {
-    let mut duplicate = fs::File::create_new(path).unwrap().try_clone().unwrap();
+    let mut duplicate = fs::File::create(path).unwrap().try_clone().unwrap();
     duplicate.write_all(text.as_bytes()).unwrap();
 }
 
@@ -244,17 +246,17 @@ fn sharing_write_after_an_early_change_of_times_is_newer() {
 }
 
 #[test]
-fn sharing_saving_by_rename_and_copying_send_no_separate_attribute_changes() {
+fn sharing_saving_creates_once_and_copying_sends_no_separate_attribute_changes() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = default_shared_tree(w);
         take_over(&server, &writer);
         let total = (DIRS * FILES) as u64;
         // A file that stays open for 10 ms is created separately, and its mode set afterwards.
         let realtime = Realtime::start(&[server.process(), writer.daemon()]);
-        let script = "sed -i s/old/new/ t/*/* && cp -a t u && sync .";
-        let (_, calls) = budget::of(&server, || shell::script(LIMIT, writer.path(), script));
+        let [saving, calls] = ["sed -i s/old/new/ t/*/* && sync .", "cp -a t u && sync ."]
+            .map(|script| budget::of(&server, || shell::script(LIMIT, writer.path(), script)).1);
         drop(realtime);
-        assert_eq!(calls.get("rename"), Some(&total), "{calls:?}");
+        assert_eq!(["create", "rename"].map(|verb| saving[verb]), [total; 2], "{saving:?}");
         assert!(calls.get("setxattr").is_none_or(|count| *count < total / 2), "{calls:?}");
         for file in files(&reader) {
             let copy = reader.at("u").join(file.strip_prefix(reader.at("t")).unwrap());

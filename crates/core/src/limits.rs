@@ -99,6 +99,8 @@ pub const PROMISES_TOTAL: usize = 8_000_000;
 pub const MEMORY_PER_PROMISE: u64 = 1024;
 /// Unacknowledged push items of one session before they collapse to "drop all".
 pub const PUSH_QUEUE: usize = 65_536;
+/// The unfinished directories of one client. Exclusive creations wait in any further ones.
+pub const UNFINISHED_MAX: usize = 65_536;
 /// The lost locks that one commit can name.
 pub const LOST_LOCKS_MAX: usize = 8;
 /// Operations of one session whose answers are kept.

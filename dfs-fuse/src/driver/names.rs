@@ -214,7 +214,11 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
         }
         Err(FsError::new(Code::Stale, "the name belongs to a symbolic link or a special file"))
     };
-    Call { must_finish: flags.exclusive, ..call }.serve_remote(reply, work, send_reply);
+    match flags.exclusive {
+        // This thread may send the request behind the pending changes.
+        true => Call { must_finish: true, ..call }.serve(reply, work, send_reply),
+        false => Call { must_finish: false, ..call }.serve_remote(reply, work, send_reply),
+    }
 }
 
 /// open(2) with `O_TMPFILE`.

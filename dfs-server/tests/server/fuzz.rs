@@ -96,7 +96,12 @@ fn honest(ino: u64, grant: &Grant) -> Vec<Call> {
 fn words(ino: u64, grant: &Grant) -> Vec<FromClient> {
     let version = Version { ino, ver: 1 };
     let all = [
-        Word::Renew(Renew { send_time_ms: 5, recovered: 1 }),
+        Word::Renew(Renew {
+            send_time_ms: 5,
+            recovered: 1,
+            finished_below_op: 2,
+            unfinished: vec![1],
+        }),
         Word::Ack(Ack { number: 1, open: vec![ino], keep: vec![version] }),
         Word::Progress(Progress { grant: grant.id, bytes: 10 }),
         Word::Forget(Forget { attrs: vec![ino], dirs: vec![1] }),

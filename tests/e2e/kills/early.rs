@@ -22,6 +22,8 @@ pub(super) type Change = fn(&Path) -> std::io::Result<()>;
 /// priority, a default mount then acknowledges changes early for a second.
 pub(super) fn warm_up(dir: &Path) {
     fs::create_dir_all(dir).unwrap();
+    // In a new directory, later exclusive creations then return early.
+    File::create_new(dir.join("first")).and_then(|_| fs::remove_file(dir.join("first"))).unwrap();
     // The first files reserve inode numbers and open the direct connection.
     for round in 0..12 {
         let path = dir.join(format!("old{}", round % 4));
@@ -87,14 +89,13 @@ fn regression_directory_changes_wait_for_the_server_with_dirsync() {
 }
 
 #[test]
-fn regression_exclusive_creation_waits_where_another_client_has_changed_names() {
+fn regression_exclusive_creation_waits_in_a_directory_that_is_not_new() {
     world::run(LIMIT, |w| {
         keep_in_memory(w);
         let (server, a, mut other) = w.two_mounts();
         let _realtime = Realtime::start(&[server.process(), a.daemon(), other.daemon()]);
         for (what, change) in EXCLUSIVE {
-            fs::create_dir(a.at(what)).unwrap();
-            fs::create_dir(other.at(what).join("theirs")).unwrap();
+            fs::create_dir(other.at(what)).unwrap();
             // Its promises would prevent the delegation.
             other.unmount();
             warm_up(&a.at(what));

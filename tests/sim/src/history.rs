@@ -168,12 +168,12 @@ impl History {
     }
 
     /// Records the result of an exclusive create: success (`won`) or `EEXIST`.
-    pub fn raced(&self, machine: &str, name: &str, won: bool, line: usize) {
+    pub fn raced(&self, name: &str, won: bool, line: usize) {
         let mut past = self.0.borrow_mut();
         let race = past.races.get_mut(name).expect("it has begun");
         race.unknown -= 1;
         match won {
-            true => race.won.push((machine.to_owned(), crate::machine::time(), line)),
+            true => race.won.push(line),
             false => race.lost.push(line),
         }
     }
@@ -283,7 +283,6 @@ impl History {
         let mut past = self.0.borrow_mut();
         let writes = past.registers.values_mut().flat_map(|accesses| &mut accesses.writes);
         writes.for_each(|access| access.mark_uncertain(machine, from, to));
-        past.races.values_mut().for_each(|race| race.mark_uncertain(machine, from, to));
         let is_in_doubt = |turn: &&mut Turn| {
             turn.machine == machine && turn.left.is_some_and(|(_, at)| (from..to).contains(&at))
         };

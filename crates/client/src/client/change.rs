@@ -101,6 +101,10 @@ pub(crate) async fn run<Q: Call>(
 /// any failure but a plain refusal the change may have happened, so the kernel is invalidated too.
 fn handle_failure(client: &Client, touched: &[Key], error: &FsError) {
     client.metadata.forget(touched);
+    if error.code == Code::Busy {
+        // The error number alone names neither the cause nor the remedy.
+        tracing::warn!(%error, "the server refused a change");
+    }
     if matches!(error.code, Code::Io | Code::Unavailable | Code::SessionExpired) {
         client.invalidate_kernel(touched);
     }

@@ -207,15 +207,15 @@ impl Client {
         Ok(())
     }
 
-    /// Appends a replacement that the server executes after all pending changes, so that it need not
+    /// Appends a change that the server executes after all pending changes, so that it need not
     /// wait for their replies. `None` if there are none, or if one of them has not been sent.
-    pub(crate) fn push_after_pending(&self, uid: u32) -> Option<Arc<Place>> {
+    pub(crate) fn push_after_pending(&self, change: Change) -> Option<Arc<Place>> {
         let (creates, queue) = (&self.pending.creates, &self.pending.queue);
         let are_sent = creates.are_sent(&creates.all()) && queue.is_all_sent();
         (are_sent && self.session.calls_in_turn() && direct_send::is_allowed()).then(|| {
             let (direct, order) = (Some(Sent::default()), Some(Order::Serial));
             let sending = SendOptions { direct, order, ..SendOptions::default() };
-            queue.push(Change::new(ChangeKind::Removal, uid, None), Stage::Waiting, sending)
+            queue.push(change, Stage::Waiting, sending)
         })
     }
 

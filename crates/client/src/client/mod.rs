@@ -34,6 +34,7 @@ use crate::transport::Call;
 use crate::types::Entry;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
 use std::future::Future;
@@ -285,6 +286,22 @@ impl Client {
     {
         let inode = if let [Key::Attr(ino)] = touched[..] { Some(ino) } else { None };
         let place = self.pending.queue.push_waiting_update(creds.uid, inode);
+        crate::client::change::run(self, creds, touched, request, place, apply).await
+    }
+
+    /// Like [`change`](Client::change), for a new name. It takes one round trip together with the
+    /// pending changes. A refusal of the data of a `linked` file cancels it.
+    pub(crate) async fn add_name<Q: Call<Reply: Sync>>(
+        self: &Arc<Self>,
+        creds: &Credentials,
+        linked: Option<Ino>,
+        touched: Vec<Key>,
+        request: Q,
+        apply: impl FnOnce(&Client, &Q::Reply) -> Result<()> + Send + 'static,
+    ) -> Result<Q::Reply> {
+        let place = self.push_after_pending(Change::new(ChangeKind::Update, creds.uid, linked));
+        let place =
+            place.unwrap_or_else(|| self.pending.queue.push_waiting_update(creds.uid, linked));
         crate::client::change::run(self, creds, touched, request, place, apply).await
     }
 

@@ -53,6 +53,11 @@ impl Content {
         })
     }
 
+    /// See [`State::awaits_first_commit`](super::file::State::awaits_first_commit).
+    pub(crate) fn awaits_first_commit(&self, ino: Ino) -> bool {
+        self.services.files.find(ino).is_some_and(|file| file.lock().awaits_first_commit())
+    }
+
     /// Whether a file has no unsaved work other than what was sent with its create. If so, the
     /// cached attributes have the times of that work from now on.
     pub(crate) fn is_work_sent(&self, ino: Ino) -> bool {

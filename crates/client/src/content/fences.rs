@@ -42,14 +42,24 @@ impl Content {
     pub(crate) async fn save_replacement(&self, ino: Ino) -> Result<()> {
         self.tokens.save_complete(ino).await?;
         self.collect_mapped_pages(ino).await?;
-        // A close has sent the data with a deferred create, which the rename follows.
-        let is_sent = self.services.client.pending.creates.has(ino) && !self.has_writers(ino);
+        // A close has sent the data of a new file, and the rename follows that request.
+        let is_sent = self.services.client.pending.creates.has(ino) || self.is_close_in_flight(ino);
+        let is_sent = is_sent && !self.has_writers(ino);
         let file = self.services.files.find(ino);
         let is_due = |state: &State| state.may_lack_space() || !is_sent;
         if file.is_some_and(|file| is_due(&file.lock())) {
             self.save(ino).await?;
         }
         self.rescuer.check_not_refused(ino)
+    }
+
+    /// Whether a close has sent all writes to a file, and the reply is outstanding.
+    pub(crate) fn is_close_in_flight(&self, ino: Ino) -> bool {
+        let is_latest = |state: &State| {
+            state.closing > 0 && state.sent_write.is_some() && state.sent_write == state.written_at
+        };
+        self.services.files.find(ino).is_some_and(|file| is_latest(&file.lock()))
+            && self.services.client.pending.queue.is_unanswered(ino)
     }
 
     /// Whether [`save_replacement`](Self::save_replacement) has anything to do for any file.

@@ -224,6 +224,10 @@ impl Events for Client {
         self.hooks().map_or(0, |hooks| hooks.recovery_count())
     }
 
+    fn unfinished_directories(&self) -> Vec<Ino> {
+        self.metadata.unfinished()
+    }
+
     fn takeover(&self) -> Option<v1::Takeover> {
         self.succession.kept()
     }
@@ -237,6 +241,9 @@ impl Events for Client {
     }
 
     fn beat(&self) {
+        if self.metadata.finish_directories() {
+            self.session.outbox.request_renewal();
+        }
         let released = self.metadata.release_promises(0);
         if !released.is_empty() {
             self.release_promises(released, None);

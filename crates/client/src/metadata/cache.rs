@@ -10,6 +10,7 @@ use super::recent::RecentChanges;
 use super::releases::Releases;
 use super::table::{HeapSize, Table};
 use super::unconfirmed::UnconfirmedChanges;
+use super::unfinished::Unfinished;
 use super::upkeep::Upkeep;
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
@@ -41,6 +42,7 @@ pub(super) struct Cache {
     changing: HashMap<Key, usize>,
     /// Local changes that the server has not seen yet.
     pub(super) unconfirmed: UnconfirmedChanges,
+    pub(super) unfinished: Unfinished,
     pub(super) releases: Releases,
     pub(super) locations: Locations,
     /// The kernel keeps the names of a directory only while its attributes are promised.
@@ -61,6 +63,7 @@ impl Cache {
             era: 0,
             changing: HashMap::new(),
             unconfirmed: UnconfirmedChanges::default(),
+            unfinished: Unfinished::default(),
             releases: Releases::default(),
             locations: Locations::new(),
             names_need_attr: false,

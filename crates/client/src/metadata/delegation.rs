@@ -5,6 +5,7 @@ use super::cache::Cache;
 use super::demand::Budget;
 use super::names::Entry;
 use super::table::HeapSize;
+use super::unconfirmed::Delegation;
 use super::{Key, Metadata, RequestStamp};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::{BootTime, Ino, Seq};
@@ -19,13 +20,6 @@ impl Metadata {
     /// Whether no other client can observe the attributes of an inode without a recall.
     pub(crate) fn is_exclusive(&self, ino: Ino) -> bool {
         self.cache().is_exclusive(ino)
-    }
-
-    /// Whether another client has recently changed the names of a directory. Exclusive creation
-    /// then waits for the server, because that client probably competes for the same names.
-    pub(crate) fn is_contended(&self, dir: Ino) -> bool {
-        let now = self.clock.now();
-        self.cache().demand.is_contended(now, dir)
     }
 
     /// The directory of a file, if another client's change of its names has invalidated its
@@ -79,6 +73,55 @@ impl Metadata {
         self.cache().home(ino)
     }
 
+    /// Records a directory that this client has just created as unfinished, if it is delegated.
+    /// `is_filling`: its parent is unfinished too.
+    pub fn add_unfinished(&self, dir: Ino, is_filling: bool) {
+        let (now, mut cache) = (self.clock.now(), self.cache());
+        let delegation = cache.delegation_of(dir);
+        cache.unfinished.add(now, (dir, delegation), is_filling);
+    }
+
+    /// Whether an exclusive creation in `dir` may return early. The directory and its new ancestors
+    /// stay unfinished for a while longer.
+    pub(crate) fn keep_unfinished(&self, dir: Ino) -> bool {
+        let now = self.clock.now();
+        self.cache().extend_unfinished(now, dir, false)
+    }
+
+    /// Like [`keep_unfinished`](Self::keep_unfinished), after the server has confirmed a `mkdir`, a
+    /// `symlink` or an `O_EXCL` in `dir`.
+    pub(crate) fn confirm_filling(&self, dir: Ino) -> bool {
+        let now = self.clock.now();
+        self.cache().extend_unfinished(now, dir, true)
+    }
+
+    /// Finishes the directories that are idle or shared, once the server has all their changes.
+    /// Returns whether there were any.
+    pub(crate) fn finish_directories(&self) -> bool {
+        let (now, mut cache) = (self.clock.now(), self.cache());
+        let dirs = cache.unfinished.all().filter(|dir| !cache.unconfirmed.dirs.contains_key(dir));
+        let confirmed = Vec::from_iter(dirs.map(|dir| (dir, cache.delegation_of(dir))));
+        cache.unfinished.finish(now, &confirmed)
+    }
+
+    /// All unfinished directories.
+    pub(crate) fn unfinished(&self) -> Vec<Ino> {
+        self.cache().unfinished.all().collect()
+    }
+
+    /// The current delegation of a directory.
+    pub(crate) fn delegation_of(&self, dir: Ino) -> Option<Delegation> {
+        self.cache().delegation_of(dir)
+    }
+
+    /// Records that the server has created a file during a delegation of its directory. The file is
+    /// private while that lasts.
+    pub(crate) fn mark_private(&self, ino: Ino, dir: Ino, delegation: Delegation) {
+        if let Some(node) = self.cache().nodes.peek_mut(&ino) {
+            node.home = Some((dir, delegation));
+        }
+    }
+
     /// Marks a file as no longer private, because it gets a name that other clients can find.
     pub fn mark_shared(&self, ino: Ino) {
         let mut cache = self.cache();
@@ -93,8 +136,18 @@ impl Cache {
         self.nodes.peek(&ino)?.attr.as_ref()
     }
 
+    fn extend_unfinished(&mut self, now: BootTime, dir: Ino, is_confirmed: bool) -> bool {
+        let path = self.ancestors(dir).take_while(|dir| self.unfinished.contains(*dir));
+        let path = Vec::from_iter(path.map(|dir| (dir, self.delegation_of(dir))));
+        self.unfinished.extend(now, &path, is_confirmed)
+    }
+
+    fn delegation_of(&self, dir: Ino) -> Option<Delegation> {
+        self.dirs.peek(&dir)?.delegated
+    }
+
     pub(super) fn is_exclusive(&self, ino: Ino) -> bool {
-        self.dirs.peek(&ino).is_some_and(|dir| dir.delegated.is_some())
+        self.delegation_of(ino).is_some()
             || self.nodes.peek(&ino).is_some_and(|node| node.delegated)
             || self.home(ino).is_some()
     }
@@ -219,9 +272,8 @@ impl Cache {
 
     /// Whether a file in `dir` is private, so that no other client can know of it.
     pub(super) fn is_private(&self, dir: Ino, ino: Ino) -> bool {
-        let delegated = self.dirs.peek(&dir).and_then(|known| known.delegated);
         let home = self.nodes.peek(&ino).and_then(|node| node.home);
-        delegated.is_some_and(|delegation| home == Some((dir, delegation)))
+        self.delegation_of(dir).is_some_and(|delegation| home == Some((dir, delegation)))
     }
 
     /// The directory of a private file.

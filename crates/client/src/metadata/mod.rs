@@ -26,6 +26,7 @@ mod table;
 mod tests;
 mod types;
 mod unconfirmed;
+mod unfinished;
 mod upkeep;
 
 use crate::clock::Clock;

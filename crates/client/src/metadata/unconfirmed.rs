@@ -38,7 +38,7 @@ impl UnconfirmedChanges {
 
 /// Identifies one delegation of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Delegation(pub(super) u64);
+pub(crate) struct Delegation(pub(super) u64);
 
 /// The effects of unconfirmed changes on attributes.
 #[derive(Default)]

@@ -378,6 +378,9 @@ impl<'a> Stream<'a> {
                 // The released entries cannot be cached again until a renewal confirms this.
                 self.next_renewal = BootTime::default();
             }
+            if self.session.outbox.take_renewal_request() {
+                self.next_renewal = BootTime::default();
+            }
             waiting.extend(messages);
             if let Err(e) = self.renew_if_due(&mut waiting) {
                 return e.into();
@@ -418,8 +421,13 @@ impl<'a> Stream<'a> {
         self.next_renewal = now + third;
         self.renewals.push_back((now, self.session.clock.steady_nanos()));
         self.session.outbox.renewal_sent();
-        let recovered = self.session.events().map_or(0, |events| events.recovery_count());
-        let renew = v1::Renew { send_time_ms: now.0.as_millis() as u64, recovered };
+        let mut renew = v1::Renew { send_time_ms: now.0.as_millis() as u64, ..Default::default() };
+        if let Some(events) = self.session.events() {
+            renew.recovered = events.recovery_count();
+            // First, because a directory enters the list before its hold ends.
+            renew.finished_below_op = self.session.ops.first_held();
+            renew.unfinished = events.unfinished_directories().iter().map(|dir| dir.0).collect();
+        }
         waiting.push_back(v1::FromClient { kind: Some(Say::Renew(renew)) });
         Ok(())
     }

@@ -54,6 +54,10 @@ pub trait Events: Send + Sync {
     fn recovery_count(&self) -> u32 {
         0
     }
+    /// The directories in which exclusive creations may return early, or are unconfirmed.
+    fn unfinished_directories(&self) -> Vec<Ino> {
+        Vec::new()
+    }
     /// The server does not have these content versions.
     fn versions_lost(&self, _lost: &RangeSet) {}
     /// The server has accepted a control stream.

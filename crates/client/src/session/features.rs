@@ -64,6 +64,11 @@ impl Session {
         self.state().attached.takeovers
     }
 
+    /// Whether the server protects the names in unfinished directories after a lapse.
+    pub(crate) fn keeps_unfinished(&self) -> bool {
+        self.state().attached.keeps_unfinished
+    }
+
     /// The most callback promises that the server gives this session.
     pub(crate) fn promises_max(&self) -> usize {
         match self.state().attached.promises_max {

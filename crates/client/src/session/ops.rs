@@ -1,7 +1,7 @@
 //! The operation IDs of a session (PROTOCOL 2.7).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Assigns operation IDs and tracks which replies are outstanding.
@@ -9,6 +9,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub(crate) struct Ops {
     state: Mutex<State>,
     slots: Arc<Semaphore>,
+    holds: Mutex<Vec<Weak<u64>>>,
+}
+
+/// Keeps renewals from finishing the directories of operations from some ID on.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    _first: Arc<u64>,
 }
 
 #[derive(Debug)]
@@ -34,7 +41,8 @@ impl Ops {
     /// Numbers of session `sid` from `next` on; at most `slots` operations run at a time.
     pub(crate) fn new(sid: u64, next: u64, slots: usize) -> Ops {
         let state = State { sid, next: next.max(1), running: BTreeSet::new() };
-        Ops { state: Mutex::new(state), slots: Arc::new(Semaphore::new(slots)) }
+        let (slots, holds) = (Arc::new(Semaphore::new(slots)), Mutex::default());
+        Ops { state: Mutex::new(state), slots, holds }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -67,6 +75,31 @@ impl Ops {
         state.next += 1;
         state.running.insert(id);
         Op { ops: self, sid, id, _slot: slot }
+    }
+
+    /// Holds back the operations that begin from now on.
+    pub(crate) fn hold_next(&self) -> Hold {
+        self.hold_from(self.state().next)
+    }
+
+    /// Holds back the operations from `first` on.
+    pub(crate) fn hold_from(&self, first: u64) -> Hold {
+        let first = Arc::new(first);
+        self.live_holds().push(Arc::downgrade(&first));
+        Hold { _first: first }
+    }
+
+    /// The first ID that is held back or unused. Other running operations do not count, because a
+    /// lock request can wait for ever.
+    pub(crate) fn first_held(&self) -> u64 {
+        let state = self.state();
+        self.live_holds().iter().filter_map(Weak::upgrade).fold(state.next, |min, it| min.min(*it))
+    }
+
+    fn live_holds(&self) -> MutexGuard<'_, Vec<Weak<u64>>> {
+        let mut holds = self.holds.lock().expect("no panic under this lock");
+        holds.retain(|hold| hold.strong_count() > 0);
+        holds
     }
 
     /// The ID below which all replies were received.
@@ -103,6 +136,18 @@ mod tests {
             assert_eq!(ops.done_below(), 1);
             drop(a);
             assert_eq!(ops.done_below(), 3);
+        });
+    }
+
+    #[test]
+    fn only_a_hold_keeps_later_operations_back() {
+        run(async {
+            let ops = Ops::new(1, 0, 4);
+            let _waiting_lock = ops.begin().await;
+            let hold = ops.hold_next();
+            assert_eq!((ops.begin().await.id, ops.first_held()), (2, 2));
+            drop(hold);
+            assert_eq!(ops.first_held(), 3);
         });
     }
 

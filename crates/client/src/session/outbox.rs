@@ -43,6 +43,8 @@ struct State {
     unproven: VecDeque<(u64, Kind)>,
     renewals: u64,
     answered: u64,
+    /// The next renewal has news, and must not wait for its time.
+    is_renewal_due: bool,
 }
 
 impl State {
@@ -106,6 +108,16 @@ impl Outbox {
         self.add(|s| {
             s.progress.insert(grant, bytes);
         });
+    }
+
+    /// Has the next renewal sent before its time.
+    pub(crate) fn request_renewal(&self) {
+        self.add(|s| s.is_renewal_due = true);
+    }
+
+    /// Whether a renewal was requested since the last call.
+    pub(super) fn take_renewal_request(&self) -> bool {
+        std::mem::take(&mut self.state().is_renewal_due)
     }
 
     /// Takes all queued messages, in order.

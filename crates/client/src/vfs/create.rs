@@ -25,6 +25,7 @@ impl Vfs {
             name: name.to_vec().into(),
             mode: mode.mode & MODE_MASK,
             umask: mode.umask,
+            is_unfinished: self.marks_unfinished(),
             ..Default::default()
         };
         let (kind, mode) = (Kind::Directory, NewMode { mode: mode.mode & MKDIR_MODE, ..mode });
@@ -35,12 +36,12 @@ impl Vfs {
             at,
             ..request.clone()
         };
-        if self.client.session.made_directories()
+        if request.is_unfinished
             && let Some(entry) = self.create_early(creds, dir, name, kind, child, early).await?
         {
             return Ok(entry);
         }
-        self.make(creds, dir, name, Vec::new(), request).await
+        self.make(creds, dir, name, None, request).await
     }
 
     /// Creates a file, FIFO, socket or device (mknod(2)). Errors: as for `mkdir`; `Invalid` for
@@ -66,7 +67,7 @@ impl Vfs {
             rdev,
             ..Default::default()
         };
-        self.make(creds, dir, name, Vec::new(), request).await
+        self.make(creds, dir, name, None, request).await
     }
 
     /// Creates a symbolic link to `target`, 1 to 4095 bytes. Errors: as for `mkdir`.
@@ -96,7 +97,7 @@ impl Vfs {
         {
             return Ok(entry);
         }
-        self.make(creds, dir, name, Vec::new(), request).await
+        self.make(creds, dir, name, None, request).await
     }
 
     /// Creates a hard link to `ino`. Errors: as for `mkdir`; `NotPermitted` for a directory;
@@ -120,7 +121,7 @@ impl Vfs {
         if request.unnamed {
             // Programs use O_TMPFILE so that the name appears only with the complete content.
             Box::pin(self.content.save_replacement(ino)).await?;
-            let entry = self.make(creds, dir, name, vec![Key::Attr(ino)], request).await?;
+            let entry = self.make(creds, dir, name, Some(ino), request).await?;
             self.content.services.files.set_linkable(ino, false);
             return Ok(entry.uncached());
         }
@@ -134,32 +135,49 @@ impl Vfs {
         {
             return Ok(entry.uncached());
         }
-        self.client.metadata.mark_shared(ino);
-        self.make(creds, dir, name, vec![Key::Attr(ino)], request).await.map(Entry::uncached)
+        if self.client.metadata.home(ino) != Some(dir) {
+            self.client.metadata.mark_shared(ino);
+        }
+        self.make(creds, dir, name, Some(ino), request).await.map(Entry::uncached)
     }
 
+    /// Whether this client marks its new directories as unfinished.
+    fn marks_unfinished(&self) -> bool {
+        self.client.acknowledges_early() && self.client.session.keeps_unfinished()
+    }
+
+    /// Sends a request that adds a name, for a new inode or for the `linked` one, and waits.
     async fn make<Q: crate::transport::Call<Reply = v1::EntryRep>>(
         &self,
         creds: &Credentials,
         dir: Ino,
         name: &[u8],
-        also: Vec<Key>,
+        linked: Option<Ino>,
         request: Q,
     ) -> Result<Entry> {
         self.writable()?;
         let name = Name::new(name)?;
         let mut touched = Key::touched_by(dir, &name);
-        touched.extend(also);
+        touched.extend(linked.map(Key::Attr));
         let (stamp, now) = (self.client.metadata.stamp(), self.client.clock.now());
         let of = name.clone();
+        // A renewal between the reply and its record would finish the directory at the server.
+        let hold = self.marks_unfinished().then(|| self.client.session.ops.hold_next());
         let apply = move |client: &Client, reply: &v1::EntryRep| {
             if reply.roomy {
                 client.pending.creates.record_free_space(true, now);
             }
             let mark = reply.mark.unwrap_or_default();
-            client.named(stamp, &mark, &of, reply.attr.clone(), reply.dir.clone()).map(drop)
+            let made = client.named(stamp, &mark, &of, reply.attr.clone(), reply.dir.clone())?;
+            let is_counted =
+                linked.is_none() && matches!(made.kind, Kind::Directory | Kind::Symlink);
+            let is_filling = is_counted && client.metadata.confirm_filling(dir);
+            if hold.is_some() && mark.delegated_made {
+                client.metadata.add_unfinished(made.ino, is_filling);
+            }
+            Ok(())
         };
-        let reply = self.client.change(creds, touched, request, apply).await?;
+        let reply = self.client.add_name(creds, linked, touched, request, apply).await?;
         Ok(self.entry(dir, &name, convert::need_attr(reply.attr)?))
     }
 }

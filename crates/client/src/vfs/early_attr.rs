@@ -31,8 +31,10 @@ impl Vfs {
             return Ok(false);
         }
         let apply = |at| {
-            // A commit could overtake the change. A later open waits for it (`LeaseManager::lease`).
-            let is_file_allowed = client.session.delegates() && !self.content.has_writers(ino);
+            // A running commit could overtake the change. A later open waits for it
+            // (`LeaseManager::lease`).
+            let is_idle = !self.content.has_writers(ino) || self.content.awaits_first_commit(ino);
+            let is_file_allowed = client.session.delegates() && is_idle;
             let change = |attr: &Attr, xattrs: Option<&Xattrs>| {
                 change(attr, xattrs).filter(|_| attr.kind == Kind::Directory || is_file_allowed)
             };

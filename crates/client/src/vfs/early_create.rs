@@ -15,7 +15,7 @@ use dfs_core::{Code, Ino, Result};
 use dfs_proto::{convert, v1};
 
 impl Vfs {
-    /// Creates `child`, which has this `kind`, locally in a delegated directory and sends
+    /// Creates `child`, which has this `kind`, locally in an unfinished directory and sends
     /// `request`. Both are built with its inode number and time. Returns `None` if the caller must
     /// make a synchronous request.
     ///
@@ -34,7 +34,7 @@ impl Vfs {
         let (client, now, name) = (&self.client, self.client.clock.now(), Name::new(name)?);
         // No early acknowledgement if the server might refuse.
         let possible = client.metadata.is_delegated(dir)
-            && !client.metadata.is_contended(dir)
+            && client.metadata.keep_unfinished(dir)
             && client.metadata.name(dir, &name) == Some(Target::Absent)
             && client.pending.creates.has_room(now);
         if !possible {
@@ -44,7 +44,12 @@ impl Vfs {
         let Some(reserved) = self.content.sender.take_inode(now) else { return Ok(None) };
         let ino = reserved.ino;
         let apply = |at| {
+            // Again, because the call may have waited since.
+            client.metadata.keep_unfinished(dir).then_some(())?;
             client.metadata.create_early(dir, &name, |dir: &Parent| child(dir, ino, at))?;
+            if kind == Kind::Directory {
+                client.metadata.add_unfinished(ino, true);
+            }
             let local = LocalChange::creation(dir, &name, ino, kind);
             Some((request(reserved, Some(convert::time_to(at))), local))
         };

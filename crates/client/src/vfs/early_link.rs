@@ -23,17 +23,19 @@ impl Vfs {
         kind: ChangeKind,
         request: impl FnOnce(Timestamp) -> Q,
     ) -> Result<bool> {
-        if kind == ChangeKind::ExclusiveCreate && self.client.metadata.is_contended(naming.dir) {
-            return Ok(false);
-        }
         self.client.fetch_acls(naming.dir).await?;
         let may = |dir: &Parent, child: &Attr| match naming.old {
             Some(_) => dir.may_remove(creds, child),
             // The server restricts links to the files of other users.
             None => dir.may_change(creds) && creds.owns(child),
         };
-        let apply =
-            |at| Some((request(at), self.client.metadata.add_name_early(&naming, at, may)?));
+        let apply = |at| {
+            let metadata = &self.client.metadata;
+            if kind == ChangeKind::ExclusiveCreate && !metadata.keep_unfinished(naming.dir) {
+                return None;
+            }
+            Some((request(at), metadata.add_name_early(&naming, at, may)?))
+        };
         let names = naming.old.iter().chain([&naming.new]).cloned();
         let change = Change::new(kind, creds.uid, Some(naming.ino)).with_names(naming.dir, names);
         self.client.acknowledge_early(creds, change, vec![naming.dir], apply).await

@@ -44,16 +44,20 @@ impl Vfs {
             lease: flags.write && !self.client.config.strict,
             unnamed: false,
         };
-        let stamp = self.client.metadata.stamp();
-        let of = name.clone();
+        let (stamp, now) = (self.client.metadata.stamp(), self.client.clock.now());
+        let (of, delegation) = (name.clone(), self.client.metadata.delegation_of(dir));
         let apply = move |client: &Client, reply: &v1::CreateRep| {
             if reply.grant.is_some() {
                 client.pending.unflushed.add();
             }
+            if reply.roomy {
+                client.pending.creates.record_free_space(true, now);
+            }
             let mark = reply.mark.unwrap_or_default();
             client.named(stamp, &mark, &of, reply.attr.clone(), reply.dir.clone()).map(drop)
         };
-        let reply = self.client.change(creds, Key::touched_by(dir, &name), request, apply).await?;
+        let reply =
+            self.client.add_name(creds, None, Key::touched_by(dir, &name), request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
         let opened = match reply.created {
             true => self.open_new(creds, &attr, reply.grant, flags).await?,
@@ -62,6 +66,13 @@ impl Vfs {
                 self.open(creds, attr.ino, flags).await?
             }
         };
+        if let Some(delegation) = delegation.filter(|_| reply.created && flags.exclusive)
+            && let Some(file) = self.content.services.files.find(attr.ino)
+        {
+            self.client.metadata.mark_private(attr.ino, dir, delegation);
+            self.client.metadata.confirm_filling(dir);
+            file.lock().is_created_exclusively = true;
+        }
         let opened = self.admit_writer(opened, flags, || Some((dir, name.clone())))?;
         let entry = self.entry(dir, &name, attr);
         Ok((if reply.created { entry } else { entry.uncached() }, opened))
@@ -112,7 +123,7 @@ impl Vfs {
     /// Whether this mount defers the create of a file in `dir` that is opened with `flags`.
     fn may_defer(&self, dir: Ino, flags: OpenFlags) -> bool {
         let Client { config, session, pending, metadata, .. } = &*self.client;
-        let waits = pending.is_synchronous() || flags.exclusive && metadata.is_contended(dir);
+        let waits = pending.is_synchronous() || flags.exclusive && !metadata.keep_unfinished(dir);
         flags.write && !config.read_only && !config.strict && session.predicts_callers() && !waits
     }
 

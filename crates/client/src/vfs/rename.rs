@@ -8,7 +8,7 @@ use crate::metadata::{Edit, Key, LinkOrRename, NameChange, RequestStamp, Target}
 use crate::pending::queue::Place;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::change_queue::ChangeKind;
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::name::Name;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
@@ -91,6 +91,10 @@ impl Vfs {
         }
         if let Some(ino) = moved {
             self.content.sender.send_create(ino).await?;
+            if victim.is_some() && self.content.is_close_in_flight(ino) {
+                // No order keeps this request behind that commit, or cancels it with a refusal.
+                Box::pin(self.content.save(ino)).await?;
+            }
         }
         if dir != dir2 {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
@@ -177,11 +181,14 @@ impl Vfs {
         let (creates, queue) = (&self.client.pending.creates, &self.client.pending.queue);
         let is_changing = |ino| {
             let is_file = self.client.metadata.attr(ino).is_some_and(|it| it.kind == Kind::File);
+            // The attributes of a private file are hidden while its commit is in flight.
+            let is_file = is_file || self.client.metadata.home(ino).is_some();
             creates.has(ino) || is_file && queue.is_sent(ino).is_some()
         };
         // The next daemon would create a removed file again until its create has left the journal.
         let is_possible = in_one_dir && is_changing(moved?) && !creates.has(victim?);
-        is_possible.then(|| self.client.push_after_pending(creds.uid)).flatten()
+        let change = Change::new(ChangeKind::Removal, creds.uid, moved);
+        is_possible.then(|| self.client.push_after_pending(change)).flatten()
     }
 
     async fn send_rename(

@@ -109,6 +109,8 @@ impl Takeover {
         let (client, cache) = (&self.vfs.client, self.files.cache());
         lock_rights::start(client);
         crate::client::lock_holders::restore(client);
+        // The dead daemon's directories stay unfinished until the server has their changes.
+        let unfinished = client.session.ops.hold_from(0);
         let is_same_session = client.session.reestablish(&self.session, self.first_number).await?;
         if !is_same_session {
             tracing::warn!("the session has ended, and its locks are lost");
@@ -121,6 +123,7 @@ impl Takeover {
         let replayed = Box::pin(replay::run(&client.config, cache, Some(successor))).await?;
         client.session.ops.end_predecessor();
         Box::pin(self.files.send_changes(&replayed.commits)).await?;
+        drop(unfinished);
         if client.pending.is_synchronous() {
             Box::pin(client.flush()).await?;
         }

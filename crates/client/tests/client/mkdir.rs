@@ -13,16 +13,17 @@ use tempfile::TempDir;
 
 const DIR: Ino = Ino(ROOT);
 
-/// A client with reserved inodes and a delegated directory. Its next mkdir is held.
+/// A client with reserved inodes and an unfinished directory. Its next mkdir is held.
 async fn alone() -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
     let fake = Fake::new();
     fake.with(|s| (s.delegates, s.makes, s.held) = (true, true, true));
     let (vfs, kernel, dir) = early_tree(&fake, RetryPolicy::Hard).await;
     let vfs = Arc::new(vfs);
     // The first mkdir is synchronous and brings the delegation; the second reserves inodes.
-    for name in [b"a", b"b"] {
-        mkdir(&vfs, name).await.unwrap();
-    }
+    mkdir(&vfs, b"a").await.unwrap();
+    // The fake has only this directory, which stands for a new one.
+    vfs.client().metadata.add_unfinished(DIR, true);
+    mkdir(&vfs, b"b").await.unwrap();
     fake.until("inodes are reserved", |s| s.calls.iter().any(|(verb, _)| *verb == "reserve")).await;
     // A round trip after that reply.
     vfs.client().rpc.call(&Credentials::root(), StatFsReq::default()).await.unwrap();

@@ -22,6 +22,10 @@ pub struct Mutation {
     pub told: bool,
     /// The preallocated number of the new inode, with its fence.
     pub drawn: Option<(Ino, Fence)>,
+    /// The caller may acknowledge exclusive creations early in the directory that this creates.
+    pub is_unfinished: bool,
+    /// It creates a file with `O_EXCL`, and its caller waits.
+    pub is_exclusive: bool,
 }
 
 impl Mutation {
@@ -34,6 +38,8 @@ impl Mutation {
             ranges: Vec::new(),
             told: false,
             drawn: None,
+            is_unfinished: false,
+            is_exclusive: false,
         }
     }
 }

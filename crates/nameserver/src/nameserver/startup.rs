@@ -27,6 +27,7 @@ use super::session::Sessions;
 use super::session::traffic::Traffic;
 use super::state::State;
 use super::state::lapses::Lapses;
+use super::state::unfinished::UnfinishedDirectories;
 use super::timeline::Timeline;
 use super::views::StoreWithViews;
 use super::{NameServer, RootDir, Settings};
@@ -109,6 +110,8 @@ impl NameServer {
         let server = NameServer::assemble(state, Start { now, position, counted, has_lookups })?;
         let sids = recovered.sessions.iter().map(|row| row.sid);
         server.state.lock().lapses = Lapses::load(&*server.state.store, sids)?;
+        let absent = recovered.sessions.iter().filter(|row| row.absent).map(|row| row.sid);
+        server.state.lock().unfinished = UnfinishedDirectories::load(&*server.state.store, absent)?;
         server.load(recovered);
         reservations::restore(&server.state, &server.access);
         server.coherence.delegations.restore()?;

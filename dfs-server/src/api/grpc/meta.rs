@@ -76,7 +76,8 @@ impl Services {
             Mutation::new(op::CreateUnnamed { dir, mode })
         } else {
             let (name, exclusive) = (Name::new(&req.name)?, req.exclusive);
-            Mutation::new(op::Create { dir, name, mode, exclusive })
+            let create = op::Create { dir, name, mode, exclusive };
+            Mutation { is_exclusive: exclusive, ..Mutation::new(create) }
         };
         let applied = self.server.mutator.mutate(caller.clone(), mutation).await?;
         let outcome = &applied.outcome;
@@ -95,6 +96,7 @@ impl Services {
             dir: attr_of(&outcome.dir),
             grant,
             created: outcome.created,
+            roomy: self.server.mutator.has_ample_space(),
         })
     }
 
@@ -104,7 +106,7 @@ impl Services {
         let made = drawn.map(|(ino, _)| time_from(req.at).map(|at| (ino, at))).transpose()?;
         let mode = NewMode { mode: req.mode, umask: req.umask };
         let mkdir = op::Mkdir { dir: ino_from(req.dir), name: Name::new(&req.name)?, mode, made };
-        let mutation = Mutation { drawn, ..Mutation::new(mkdir) };
+        let mutation = Mutation { drawn, is_unfinished: req.is_unfinished, ..Mutation::new(mkdir) };
         let applied = self.server.mutator.mutate(caller, mutation).await?;
         Ok(EntryRep { roomy: self.server.mutator.has_ample_space(), ..entry_rep(&applied) })
     }

@@ -298,7 +298,12 @@ fn hostile_control_messages_do_no_harm() {
             from_client::Kind::OpenHold(OpenHold { inos: numbers.clone() }),
             from_client::Kind::Unpin(Unpin { versions }),
             from_client::Kind::OrphanDone(OrphanDone { inos: numbers }),
-            from_client::Kind::Renew(Renew { send_time_ms: MAX, recovered: u32::MAX }),
+            from_client::Kind::Renew(Renew {
+                send_time_ms: MAX,
+                recovered: u32::MAX,
+                finished_below_op: MAX,
+                unfinished: vec![0, MAX],
+            }),
         ] {
             control.say(word).await;
         }

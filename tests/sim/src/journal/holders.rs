@@ -28,6 +28,7 @@ const UNSENT_MAX: usize = 5;
 const HOLDER: u32 = 0;
 const EDITOR: u32 = 1;
 const PAGE: usize = 512;
+const UNTIL_FINISHED: std::time::Duration = std::time::Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
@@ -180,6 +181,8 @@ pub(super) fn run(world: &Rc<World>, mut random: StdRng) -> Result<()> {
     let mut machines = Machines::start(world, &mut random);
     for number in 0..ROUNDS {
         let dir = machines.make_dir(WRITER, format!("round{number}"))?;
+        // The next holder could add no name to an unfinished directory.
+        machines.wait(UNTIL_FINISHED, || false)?;
         round(&mut machines, &mut random, dir)?;
     }
     Ok(())

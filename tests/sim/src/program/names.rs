@@ -73,7 +73,7 @@ impl Program {
         let made = self.kernel.create(dir, &at.name(), flags).await;
         let line = self.history.end(from, made.as_ref().map(|open| open.ino));
         if matches!(made, Ok(_) | Err(Code::Exists)) {
-            self.history.raced(&self.machine, &at.to_string(), made.is_ok(), line);
+            self.history.raced(&at.to_string(), made.is_ok(), line);
         }
         if let Ok(open) = made {
             let _ = self.kernel.close(open).await;

@@ -3,6 +3,7 @@
 
 use super::early::EarlyClose;
 use super::{CommitPurpose, Committer};
+use crate::client::lock_holders;
 use crate::config::RetryPolicy;
 use crate::content::file::File;
 use crate::transport::Sent;
@@ -12,15 +13,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 impl Committer {
-    /// What close(2) must wait for. For a deferred create, sending is enough because no other
-    /// client can look the file up earlier, unless the server might refuse it.
+    /// What close(2) must wait for. For a new file, sending is enough because no other client can
+    /// look it up earlier, unless the server might refuse it.
     pub(crate) fn close_purpose(&self, fh: u64) -> CommitPurpose {
         let client = &self.services.client;
         let Ok(handle) = self.services.files.handles.get(fh) else { return CommitPurpose::Show };
         let (ino, uid) = (handle.file.ino, handle.creds.uid);
         let now = client.clock.now();
+        let is_first_commit = handle.file.lock().awaits_first_commit();
+        let is_confirmed = is_first_commit
+            && client.acknowledges_early()
+            && lock_holders::may_return_early(client, &[ino]);
         let enough = direct_send::is_allowed()
-            && client.pending.creates.has(ino)
+            && (client.pending.creates.has(ino) || is_confirmed)
             // A soft mount can time out.
             && client.config.patience == RetryPolicy::Hard
             && client.session.lease_left().is_some()
@@ -29,7 +34,7 @@ impl Committer {
         if !enough {
             return CommitPurpose::Show;
         }
-        let follows_create = client.pending.queue.is_sent(ino) == Some(true);
+        let follows_create = is_confirmed || client.pending.queue.is_sent(ino) == Some(true);
         CommitPurpose::Close(EarlyClose { sent: Sent::default(), uid, follows_create })
     }
 
@@ -43,7 +48,12 @@ impl Committer {
     ) -> Result<Option<T>> {
         let (committer, file, task_sent) =
             (self.services.dispatcher.retain(self), Arc::clone(file), sent.clone());
-        file.lock().closing += 1;
+        let written_at = {
+            let mut state = file.lock();
+            state.closing += 1;
+            state.written_at
+        };
+        let closed = Arc::clone(&file);
         let bytes = file.view().working.dirty_bytes();
         self.services.client.pending.backlog.lock().sent(bytes);
         let task = direct_send::begin(&self.services.client.runtime, async move {
@@ -65,6 +75,7 @@ impl Committer {
             result
         });
         if sent.is_set() {
+            closed.lock().sent_write = written_at;
             return Ok(None);
         }
         let cut = |e| Err(FsError::new(Code::Io, format!("close task failed: {e}")));

@@ -1,8 +1,9 @@
-//! Sends the data of a new file while its create is in flight
+//! Sends the data of a new file after its create, without waiting for the reply
 //! (`docs/internals/design/delegated-directories.md`).
 //!
 //! A shell redirection closes the empty file and then writes through a duplicate descriptor. The
-//! second close orders its commit after the create, so neither close waits for a reply.
+//! second close orders its commit after the create, so neither close waits for a reply. The same
+//! serves a file whose exclusive creation has waited for the server.
 
 use crate::client::Client;
 use crate::content::file::File;
@@ -22,15 +23,14 @@ pub(crate) struct EarlyClose {
     pub(super) sent: Sent,
     /// The user who opened the file.
     pub(super) uid: u32,
-    /// An earlier close has sent the create.
+    /// An earlier request has carried the create.
     pub(super) follows_create: bool,
 }
 
 impl EarlyClose {
-    /// Sends a commit that follows the create in flight, and waits for both replies. `None` if the
-    /// caller must send it in the normal way: the create is not in flight, other clients may know
-    /// the file, or the server has postponed the create. `record` gets the new attributes before
-    /// programs can.
+    /// Sends a commit that follows the create, and waits for both replies. `None` if the caller must
+    /// send it in the normal way: other clients may know the file, or the server has postponed the
+    /// create. `record` gets the new attributes before programs can.
     pub(super) async fn follow_create(
         &self,
         client: &Client,

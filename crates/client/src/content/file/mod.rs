@@ -159,6 +159,10 @@ pub(crate) struct State {
     pub(crate) committing: bool,
     /// The closes that may return when their request is sent, and whose reply is outstanding.
     pub(crate) closing: u32,
+    /// The time of the last write that such a close has sent.
+    pub(crate) sent_write: Option<Timestamp>,
+    /// The server has created it for this client with `O_EXCL`, in a delegated directory.
+    pub(crate) is_created_exclusively: bool,
     /// Delays the report of a writer's close until its data is saved.
     pub(crate) unsaved_close: Option<CloseGuard>,
     /// The outcome of a commit request is not known yet.
@@ -231,6 +235,11 @@ impl File {
 }
 
 impl State {
+    /// Whether its exclusive creation has waited for the server, and no commit has begun since.
+    pub(crate) fn awaits_first_commit(&self) -> bool {
+        self.is_created_exclusively && self.commits_begun == 0
+    }
+
     fn new(working: Arc<WorkingFile>, adrift: Option<Fence>) -> State {
         let (ver, size) = (working.version(), base_size(&working));
         let machine = match adrift {
@@ -286,6 +295,8 @@ impl State {
             last_successful_commit: 0,
             committing: false,
             closing: 0,
+            sent_write: None,
+            is_created_exclusively: false,
             unsaved_close: None,
             is_sending: false,
             leaving: false,

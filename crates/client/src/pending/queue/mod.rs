@@ -177,6 +177,13 @@ impl Queue {
         local.find(|(_, own)| own.change.inode == Some(ino)).map(|(_, own)| own.value.is_sent())
     }
 
+    /// Whether a change of an inode has returned early, and the server has not replied.
+    pub(crate) fn is_unanswered(&self, ino: Ino) -> bool {
+        let entries = self.entries.lock();
+        let mut own = entries.records().filter(|(_, own)| own.change.inode == Some(ino));
+        own.any(|(_, own)| own.stage == Stage::Acknowledged)
+    }
+
     /// Whether there are local changes, and all were sent directly.
     pub(crate) fn is_all_sent(&self) -> bool {
         let entries = self.entries.lock();

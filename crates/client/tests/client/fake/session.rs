@@ -113,6 +113,7 @@ impl Fake {
                     relaxed: s.relaxed,
                     ordered_calls: s.makes,
                     made_directories: s.makes,
+                    keeps_unfinished: s.makes,
                     has_stores: false,
                     ..Attached::default()
                 };

@@ -1,5 +1,6 @@
 //! Checks a request for delegations (`docs/internals/design/delegated-directories.md`).
 
+use super::abandoned;
 use super::mutate::Mutator;
 use crate::nameserver::{Caller, resolve};
 use dfs_core::access::WRITE;
@@ -26,6 +27,7 @@ impl Mutator {
             // A promise also shows that the session has passed the access check for the inode.
             inos.retain(|ino| machines.hub.promised(caller.sid, Key::Attr(*ino)));
         }
+        inos.retain(|ino| abandoned::by_another(&self.state, caller, *ino).is_none());
         let (cx, store) = (self.state.context(caller), &*self.state.store);
         let mut wanted = Vec::new();
         for attr in store.inode_batch(&inos)?.into_iter().flatten().map(|inode| inode.attr) {

@@ -8,6 +8,7 @@
 //! `late_changes`, invalidates other clients, and is queued for the committer. `history` records
 //! the position of the metadata, so that a rollback is detected.
 
+mod abandoned;
 pub(crate) mod access;
 pub(crate) mod browse;
 pub(crate) mod delegate;

@@ -6,7 +6,7 @@
 use super::access::{Access, is_denied};
 use super::lock_check::LockCheck;
 use super::lookups::FIRST_PAGE;
-use super::{late_changes, late_data, late_journals};
+use super::{abandoned, late_changes, late_data, late_journals};
 use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::changes::ChangedItems;
@@ -219,6 +219,7 @@ impl Mutator {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),
             Verdict::Change(items) => items,
         };
+        abandoned::check(state, caller, &intents)?;
         let unnoticed = self.coherence.moved_unnoticed(&items)?;
         if !unnoticed.is_empty() {
             drop(running);
@@ -319,6 +320,7 @@ impl Mutator {
         // Also after an error, which can leave the outcome unknown.
         self.coherence.recent.record(&changed, self.state.clock.wall());
         let mut applied = self.applied(caller, running, done?)?;
+        abandoned::record(&self.state, caller, mutation, &applied);
         self.coherence.announce(changed);
         let dirs: Vec<Ino> = directories_of(&applied.outcome).collect();
         if let Err(error) = self.coherence.delegations.record(&dirs).await {
@@ -419,7 +421,9 @@ impl Mutator {
         let mut outcome = done.outcome;
         self.track_unnamed(running.origin, &outcome);
         let keep = promises_for(&outcome);
-        let may_delegate = !self.recall_near_limit(caller, &outcome);
+        let is_abandoned = |dir| abandoned::by_another(&self.state, caller, dir).is_some();
+        let may_delegate = !self.recall_near_limit(caller, &outcome)
+            && !directories_of(&outcome).any(is_abandoned);
         let (kept, as_of) = running.committed(keep, may_delegate);
         let made = outcome.made_directory().is_some();
         let made = if made { &mut outcome.object } else { &mut None };

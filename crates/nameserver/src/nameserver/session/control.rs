@@ -168,6 +168,7 @@ impl Sessions {
             prefetches: true,
             packs_commits: true,
             takeovers: true,
+            keeps_unfinished: true,
             promises_max: machines.hub.promises_max() as u64,
             defers_squashed: true,
             acts_as,
@@ -217,6 +218,8 @@ impl Sessions {
                             0 => machines.recovery_counts.remove(&sid),
                             count => machines.recovery_counts.insert(sid, count),
                         };
+                        let below = dfs_core::OpId(renew.finished_below_op);
+                        machines.unfinished.finish(sid, below, &inos(renew.unfinished));
                         // A renewal follows all earlier messages of the client.
                         machines.after_contact(now);
                         Ok(())

@@ -28,8 +28,8 @@ pub enum Entry {
     Open(OpenSession),
     /// A session was closed.
     Close(SessionId),
-    /// A session lapsed at this sequence number.
-    Lapsed(SessionId, Seq),
+    /// A session lapsed at this sequence number, and abandoned these directories.
+    Lapsed(SessionId, Seq, Vec<Ino>),
     /// A grant or locks were revoked from a session.
     Lost(SessionId, LostItem),
     /// Nothing; only the order counts.
@@ -122,7 +122,7 @@ fn add_rows(batch: &mut Batch, fact: &Entry) {
             op::open_session(batch, row);
         }
         Entry::Close(sid) => op::close_session(batch, *sid),
-        Entry::Lapsed(sid, lapse) => super::lapses::store(batch, *sid, *lapse),
+        Entry::Lapsed(sid, lapse, dirs) => super::lapses::store(batch, *sid, *lapse, dirs),
         Entry::Lost(sid, item) => {
             let (ino, fence) = match *item {
                 LostItem::Grant { ino, fence } => (ino, Some(fence)),

@@ -69,7 +69,14 @@ impl Lapses {
     }
 }
 
-/// Adds the record of a lapse to a batch.
-pub(super) fn store(batch: &mut Batch, sid: SessionId, lapse: Seq) {
-    batch.answers.insert((sid, RECORD), lapse.0.to_le_bytes().to_vec());
+/// Adds the record of a lapse to a batch, with the directories that the session has abandoned.
+pub(super) fn store(batch: &mut Batch, sid: SessionId, lapse: Seq, abandoned: &[Ino]) {
+    let numbers = std::iter::once(lapse.0).chain(abandoned.iter().map(|dir| dir.0));
+    batch.answers.insert((sid, RECORD), numbers.flat_map(u64::to_le_bytes).collect());
+}
+
+/// The directories in the record of a session's latest lapse.
+pub(super) fn load_abandoned(store: &dyn Read, sid: SessionId) -> Result<Vec<Ino>> {
+    let record = store.answer(sid, RECORD)?.unwrap_or_default();
+    Ok(record.as_chunks().0.iter().skip(1).map(|bytes| Ino(u64::from_le_bytes(*bytes))).collect())
 }

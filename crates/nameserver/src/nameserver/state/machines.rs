@@ -17,6 +17,7 @@ use super::lapses::Lapses;
 use super::outbox::Outboxes;
 use super::preallocated::PreallocatedInodes;
 use super::replay::Replay;
+use super::unfinished::UnfinishedDirectories;
 use super::uploads::Uploads;
 use crate::nameserver::Caller;
 use crate::nameserver::committer::feed::Feed;
@@ -61,6 +62,8 @@ pub struct Machines {
     pub absences: Absences,
     /// The latest lapse of each session.
     pub lapses: Lapses,
+    /// The directories in which their creator may have acknowledged exclusive creations.
+    pub(crate) unfinished: UnfinishedDirectories,
     /// The number of entries in each session's recovery area, unless that is empty.
     pub(crate) recovery_counts: HashMap<SessionId, u32>,
     /// Operations in flight, for duplicate detection.
@@ -120,6 +123,7 @@ impl Machines {
             delegations: DelegationTable::default(),
             absences: Absences::default(),
             lapses: Lapses::default(),
+            unfinished: UnfinishedDirectories::default(),
             recovery_counts: HashMap::new(),
             replay: Replay::default(),
             outboxes: Outboxes::default(),

@@ -23,6 +23,7 @@ pub(crate) mod recall_pause;
 pub(crate) mod replay;
 mod space;
 pub(crate) mod timers;
+pub(crate) mod unfinished;
 pub(crate) mod uploads;
 pub(crate) mod writers;
 

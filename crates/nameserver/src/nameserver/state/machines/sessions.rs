@@ -59,6 +59,7 @@ impl Machines {
                 self.delegations.forget(sid);
                 self.absences.forget(sid);
                 self.lapses.forget(sid);
+                self.unfinished.forget(sid);
                 self.recovery_counts.remove(&sid);
                 self.replay.forget(sid);
                 self.outboxes.close(sid);
@@ -140,7 +141,16 @@ impl Machines {
         if self.is_remembered(sid) {
             let lapse = self.allocate_seq(1);
             self.lapses.set(sid, lapse);
-            self.record(Entry::Lapsed(sid, lapse), Continuation::Nothing);
+            let dirs = self.unfinished.abandon(sid, |dir| self.hub.delegate_of(dir) == Some(sid));
+            if !dirs.is_empty() {
+                tracing::warn!(
+                    session = %sid,
+                    client = self.sessions.description(sid),
+                    count = dirs.len(),
+                    "unfinished directories accept no names until the client returns or is dropped"
+                );
+            }
+            self.record(Entry::Lapsed(sid, lapse, dirs), Continuation::Nothing);
         }
     }
 
