@@ -290,7 +290,9 @@ fn budget_create_write_close_costs_one_call() {
         let (server, mount, d) = prepared(w);
         let realtime = Realtime::start(&[server.process(), mount.daemon()]);
         draw_numbers(&server, &mount);
-        let files = 40;
+        // `O_EXCL` waits unless the directory is in a new tree.
+        let (d, files) = (d.join("tree/new"), 40);
+        std::fs::create_dir_all(&d).unwrap();
         one_commit_each((&server, &d), files, |n| {
             let mut file = std::fs::File::create_new(d.join(n.to_string())).unwrap();
             file.write_all(&[7; 3_000]).unwrap();
@@ -318,14 +320,14 @@ fn budget_create_write_close_costs_one_call() {
         });
         drop(realtime);
         let other = w.mount(&server, "b");
-        let seen = sys::look(&other.at("d/attributes0")).unwrap();
+        let seen = sys::look(&other.at("d/tree/new/attributes0")).unwrap();
         assert_eq!(seen.numbers[1..], [0o100640, 1, 5, 6, 1]);
         assert_eq!(seen.times[0], 1_000_000_000);
         // The directory is now shared with another client.
         costs(&server, "in a shared directory", &[("create", 1), ("commit", 1)], || {
             std::fs::write(d.join("shared"), b"x").unwrap();
         });
-        assert_eq!(std::fs::read(other.at("d/shared")).unwrap(), b"x");
+        assert_eq!(std::fs::read(other.at("d/tree/new/shared")).unwrap(), b"x");
         w.say(format!("{} small files, 1 call each; attributes are piggybacked", files * 3 / 2));
     });
 }

@@ -65,7 +65,7 @@ fn names_of_deferred_creates_are_visible_to_other_clients() {
                 let name = format!("d{round}");
                 std::fs::create_dir(a.at(&name)).unwrap();
                 let (here, there) = (a.at(&name), b.at(&name));
-                let mut made = File::create_new(here.join("f")).unwrap();
+                let mut made = File::create(here.join("f")).unwrap();
                 if random.random_bool(0.5) {
                     made.write_all(b"unsaved").unwrap();
                 }

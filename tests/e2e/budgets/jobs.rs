@@ -46,12 +46,15 @@ fn budget_rsync_waits_only_to_replace_a_file() {
         let relay = Relay::delayed(server.address(), ROUND_TRIP / 2);
         let mount = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
         draw_numbers(&server, &mount);
-        let (dir, mut saved) = (mount.at("drawing"), Vec::new());
+        let mut saved = Vec::new();
         let budget = budget::exactly(&[("commit", 1), ("setattr", 2), ("rename", 1)]);
         for waits in [0, 1] {
             wait::until_true(LIMIT, &format!("a save with {waits} waits"), || {
                 let version = saved.len() as i64;
-                let path = dir.join(version.to_string());
+                // `O_EXCL` waits unless the directory is in a new tree.
+                let dir = mount.at(format!("{version}/new"));
+                fs::create_dir_all(&dir).unwrap();
+                let path = dir.join("file");
                 // A save returns early only after a recent report of the server's free space.
                 let old = if waits == 1 { path.clone() } else { path.with_extension("other") };
                 File::create(old).unwrap().sync_all().unwrap();
@@ -69,7 +72,7 @@ fn budget_rsync_waits_only_to_replace_a_file() {
         }
         let other = w.mount(&server, "b");
         for version in &saved {
-            let path = other.at(format!("drawing/{version}"));
+            let path = other.at(format!("{version}/new/file"));
             assert_eq!(attributes(&path), (0o644, *version, 8));
             assert_eq!(fs::read_to_string(path).unwrap(), format!("{version:8}"));
         }

@@ -58,7 +58,8 @@ fn budget_new_file_costs_one_call_with_postgresql() {
 /// Creates a directory with one file, and returns changes of it that need no reply.
 fn prepare_changes(dir: PathBuf) -> impl FnOnce() + Send + 'static {
     fs::create_dir(&dir).unwrap();
-    fs::write(dir.join("removed"), b"old").unwrap();
+    // The first exclusive creation in a new tree waits.
+    fs::File::create_new(dir.join("removed")).unwrap();
     sync(&dir);
     move || {
         fs::remove_file(dir.join("removed")).unwrap();

@@ -296,7 +296,7 @@ fn deferred_create_of_an_invited_host_survives_a_kill_of_the_server() {
             writer().does(|| fs::create_dir(&dir).unwrap());
             until_deferred(&server, &writer(), &dir);
             server.process().stop();
-            let mut file = writer().does(|| File::create_new(dir.join("file")).unwrap());
+            let mut file = writer().does(|| File::create(dir.join("file")).unwrap());
             if kills_client {
                 a.kill_and_detach();
                 drop(file);
