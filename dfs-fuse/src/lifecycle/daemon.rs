@@ -175,7 +175,8 @@ fn wait_for_server(plan: &Plan, reporter: &mut Reporter) -> Result<bool> {
         reporter.later(&format!("{failure}: mounting in the background"));
         is_reached = runtime.block_on(async {
             tokio::select! {
-                () = reach::wait_for(server) => true,
+                // The placeholder may have been unmounted since its last check.
+                () = reach::wait_for(server) => mounting::has_dead(&plan.mountpoint),
                 () = placeholder::unmounted(&plan.mountpoint) => false,
             }
         });

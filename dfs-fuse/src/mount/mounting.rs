@@ -57,7 +57,7 @@ pub(crate) fn remove_dead(mountpoint: &Path) -> std::io::Result<()> {
 }
 
 /// Whether the top mount on a mount point has lost its daemon.
-pub(super) fn has_dead(mountpoint: &Path) -> bool {
+pub(crate) fn has_dead(mountpoint: &Path) -> bool {
     inspect(mountpoint).is_err_and(|error| is_dead(&error))
 }
 
