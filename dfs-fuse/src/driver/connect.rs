@@ -52,7 +52,7 @@ pub fn configure(config: &mut KernelConfig, vfs: &Vfs) {
             tracing::warn!(?flag, "this kernel lacks a FUSE feature: {without}");
         }
     }
-    // A program may wait for a lock or for the server as long as it likes.
+    // A wait for a lock or for the server is an unanswered request.
     let has_timeout = std::fs::read_to_string(DEFAULT_TIMEOUT).is_ok_and(|it| it.trim() != "0");
     if has_timeout && config.set_request_timeout(TIMEOUT_MAX).is_err() {
         tracing::warn!("cannot raise the kernel's timeout: a long wait aborts the mount");
