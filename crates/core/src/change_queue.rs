@@ -7,13 +7,11 @@
 
 use crate::name::Name;
 use crate::{Code, Ino};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The spans that [`Fences`] keeps.
 const SPANS_MAX: usize = 1024;
-/// The lost inodes that it keeps.
-const LOST_INODES_MAX: usize = 16 * 1024;
 
 /// What a change does, as far as its order depends on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +50,12 @@ impl Change {
         Change { dir: Some(dir), names: names.into_iter().collect(), ..self }
     }
 
-    /// Whether a refusal with `code` means that another client has won an exclusive creation.
+    /// Whether a refusal with `code` means that another client may have won an exclusive creation:
+    /// it has the name, the directory is gone, or the session has ended.
     pub fn loses_lock(&self, code: Code) -> bool {
-        self.kind == ChangeKind::ExclusiveCreate && code == Code::Exists
+        use Code::{Exists, Fenced, NotFound, SessionExpired, Stale};
+        self.kind == ChangeKind::ExclusiveCreate
+            && matches!(code, Exists | NotFound | Stale | Fenced | SessionExpired)
     }
 
     /// Whether the refusal of an earlier, acknowledged change with `code` cancels this one.
@@ -121,11 +122,6 @@ pub struct ChangeQueue<T> {
 #[derive(Debug, Default)]
 pub struct Fences {
     spans: Vec<Span>,
-    /// The inodes whose exclusive creation was acknowledged and then refused or cancelled.
-    lost_inodes: BTreeSet<Ino>,
-    /// The same inodes, oldest first.
-    lost_order: VecDeque<Ino>,
-    lost_count: u64,
 }
 
 #[derive(Debug)]
@@ -137,7 +133,7 @@ struct Span {
 }
 
 impl Fences {
-    /// Adds the span from an exclusive creation to the news that another client has won it.
+    /// Adds the span from an exclusive creation to the news that it is lost.
     pub fn add_lost_lock(&mut self, uid: u32, numbers: Range<u64>) {
         self.add(Span { uid, numbers, is_lost_lock: true });
     }
@@ -174,21 +170,6 @@ impl Fences {
         }
     }
 
-    fn add_lost_inode(&mut self, ino: Ino) {
-        if self.lost_inodes.insert(ino) {
-            self.lost_order.push_back(ino);
-            self.lost_count += 1;
-        }
-        if self.lost_order.len() > LOST_INODES_MAX {
-            self.lost_order.pop_front().map(|oldest| self.lost_inodes.remove(&oldest));
-        }
-    }
-
-    /// How many inodes were ever added to [`lost_inodes`](Self::lost_inodes).
-    pub fn lost_inode_count(&self) -> u64 {
-        self.lost_count
-    }
-
     /// Whether a change that a user made at `number` is cancelled.
     pub fn cancels(&self, uid: u32, kind: ChangeKind, number: u64) -> bool {
         let applies = |span: &Span| span.is_lost_lock || kind == ChangeKind::Removal;
@@ -200,11 +181,6 @@ impl Fences {
     pub fn lost_lock_since(&self, uid: u32, start: u64) -> Option<u64> {
         let span = self.after(start).find(|span| span.uid == uid && span.is_lost_lock)?;
         Some(span.numbers.start.max(start))
-    }
-
-    /// The latest inodes that a program has created exclusively, but the server has not.
-    pub fn lost_inodes(&self) -> &BTreeSet<Ino> {
-        &self.lost_inodes
     }
 
     /// Whether there has been a refusal after `number`.
@@ -296,10 +272,6 @@ impl<T> ChangeQueue<T> {
         let Some(refused) = refused.map(|record| record.change.clone()) else { return Vec::new() };
         let is_lost_lock = refused.loses_lock(code);
         fences.add(Span { uid: refused.uid, numbers: since.clone(), is_lost_lock });
-        let is_creation = refused.kind == ChangeKind::ExclusiveCreate;
-        if let Some(ino) = refused.inode.filter(|_| is_creation) {
-            fences.add_lost_inode(ino);
-        }
         // A deferred create enters the queue after the calls that have begun to wait for it.
         let cancelled = self.records.range_mut(since).filter(|(at, record)| {
             let is_later = **at > number || record.stage == Stage::Waiting;
@@ -389,12 +361,10 @@ mod tests {
 
     #[test]
     fn fences_take_bounded_space_and_forget_no_lost_lock() {
-        let (mut fences, count) = (Fences::default(), 2 * LOST_INODES_MAX as u64);
-        (0..count).for_each(|number| fences.add_lost_inode(Ino(number)));
+        let mut fences = Fences::default();
         let starts = (0..3 * SPANS_MAX as u64).map(|number| 10 * number);
         starts.clone().for_each(|at| fences.add_lost_lock(7, at..at + 1));
-        assert_eq!((fences.spans.len(), fences.lost_inodes().len()), (SPANS_MAX, LOST_INODES_MAX));
-        assert!(fences.lost_inode_count() == count && fences.lost_inodes.contains(&Ino(count - 1)));
+        assert_eq!(fences.spans.len(), SPANS_MAX);
         assert!(starts.clone().all(|at| fences.cancels(7, Update, at)));
         assert!(!fences.cancels(7, Update, starts.clone().next_back().unwrap() - 1));
     }

@@ -7,7 +7,6 @@
 
 mod call;
 mod connect;
-mod created_names;
 mod data;
 mod dirs;
 mod filesystem;
@@ -60,7 +59,6 @@ pub struct Driver {
     lock_owners: Arc<locks::Owners>,
     open_retries: Arc<open_retries::OpenRetries>,
     relative_times: Arc<relative_times::RelativeTimes>,
-    created_names: Arc<created_names::CreatedNames>,
     system_calls: Arc<system_calls::SystemCalls>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
@@ -158,7 +156,6 @@ impl Driver {
         let lock_owners = Arc::new(locks::Owners::inherited(&vfs));
         let ended = Box::new(ended);
         Ok(Driver {
-            created_names: Arc::new(created_names::CreatedNames::new(vfs.clone())),
             resends: resent::Resends::of(vfs.client().table()),
             gate: Gate::new(waits.clone()),
             vfs,

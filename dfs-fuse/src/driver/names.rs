@@ -64,7 +64,7 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
 pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, reply: ReplyEntry) {
     let Some(reply) = replayed::create(&call, Answer::File, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
+    let (send_reply, earlier) = (reply_to_new_name(&call, &name), call.earlier());
     let work = async move {
         if let Some(ino) = earlier.done() {
             return Resent(&vfs).entry(ino).await;
@@ -78,7 +78,7 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
     let Some(reply) = replayed::create(&call, Answer::Directory, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
+    let (send_reply, earlier) = (reply_to_new_name(&call, &name), call.earlier());
     let work = async move {
         match earlier.done() {
             Some(ino) => Resent(&vfs).entry(ino).await,
@@ -91,7 +91,7 @@ pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
 
 pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
+    let (send_reply, earlier) = (reply_to_new_name(&call, &name), call.earlier());
     let target = target.as_os_str().as_bytes().to_vec();
     let work = async move {
         match earlier.done() {
@@ -105,7 +105,7 @@ pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
 
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
+    let (send_reply, earlier) = (reply_to_new_name(&call, &name), call.earlier());
     let work = async move {
         match earlier.done() {
             Some(ino) => Resent(&vfs).entry(ino).await,
@@ -119,12 +119,7 @@ pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
 pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let Some(reply) = replayed::change_name(&call, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (created, tid) = (call.driver.created_names.clone(), call.tid);
-    let work = async move {
-        let creds = creds.for_inodes(&[dir]).await?;
-        created.check(tid, &creds, dir, &name).await?;
-        vfs.unlink(&creds, dir, &name).await
-    };
+    let work = async move { vfs.unlink(&creds.for_inodes(&[dir]).await?, dir, &name).await };
     // This thread may send the request and reply itself.
     call.serve_once(reply, work);
 }
@@ -132,12 +127,7 @@ pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
 pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let Some(reply) = replayed::change_name(&call, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (created, tid) = (call.driver.created_names.clone(), call.tid);
-    let work = async move {
-        let creds = creds.for_inodes(&[dir]).await?;
-        created.check(tid, &creds, dir, &name).await?;
-        vfs.rmdir(&creds, dir, &name).await
-    };
+    let work = async move { vfs.rmdir(&creds.for_inodes(&[dir]).await?, dir, &name).await };
     call.serve_once(reply, work);
 }
 
@@ -152,15 +142,11 @@ pub fn rename(
     let Some(reply) = replayed::change_name(&call, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (to_name, known) = (to_name.as_bytes().to_vec(), call.driver.known.clone());
-    let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let earlier = call.earlier();
     let work = async move {
-        let (flags, mut moved) = (flags::rename(bits)?, None);
+        let flags = flags::rename(bits)?;
         if earlier.done().is_none() {
             let creds = creds.for_inodes(&[dir, to_dir]).await?;
-            created.check(tid, &creds, dir, &name).await?;
-            created.check(tid, &creds, to_dir, &to_name).await?;
-            moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
             vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
         }
         vfs.renamed_to(to_dir, &to_name);
@@ -173,10 +159,6 @@ pub fn rename(
         {
             known.rename(&from, &to, flags.exchange);
         }
-        // Only the rename of a cached name returns early.
-        if let Some(Ok(Found::Entry(entry))) = moved {
-            created.add(tid, (to_dir, to_name), entry.attr.ino);
-        }
         Ok(())
     };
     // As `unlink`.
@@ -186,11 +168,6 @@ pub fn rename(
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
     let (flags, send_reply) = (flags::open(bits), reply_to_create(&call, name));
-    let record = creation_recorder(&call, name);
-    let send_reply = move |reply, created: (Entry, Opened)| {
-        record(&created.0);
-        send_reply(reply, created);
-    };
     let creds = call.exact_creds(&[Privilege::SetId]);
     let now = || vfs.create_now(creds.now()?, dir, name, mode, flags);
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
@@ -237,19 +214,9 @@ pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
     call.serve_remote(reply, work, send_reply);
 }
 
-fn creation_recorder(call: &Call<'_>, name: &[u8]) -> impl FnOnce(&Entry) + Clone + use<> {
-    let (created, tid, key) =
-        (call.driver.created_names.clone(), call.tid, (call.ino, name.to_vec()));
-    move |entry| created.add(tid, key, entry.attr.ino)
-}
-
-fn reply_to_exclusive(call: &Call<'_>, name: &[u8]) -> impl FnOnce(ReplyEntry, Entry) + use<> {
-    let record = creation_recorder(call, name);
+fn reply_to_new_name(call: &Call<'_>, name: &[u8]) -> impl FnOnce(ReplyEntry, Entry) + use<> {
     let entry_builder = call.driver.entry_builder().at(call.ino, name);
-    move |reply, entry| {
-        record(&entry);
-        reply_with_entry(&entry_builder, reply, &entry);
-    }
+    move |reply, entry| reply_with_entry(&entry_builder, reply, &entry)
 }
 
 fn reply_to_create(

@@ -106,11 +106,6 @@ pub fn variable(tid: u32, uid: u32, name: &str) -> Option<OsString> {
     Some(OsStr::from_bytes(value).to_owned())
 }
 
-/// The process of a thread, or the thread itself if that is unknown.
-pub fn process(tid: u32) -> u32 {
-    read(tid).and_then(|status| field(&status, "Tgid:")?.parse().ok()).unwrap_or(tid)
-}
-
 /// Which user namespace a thread is in; `None` if it is gone or hidden.
 pub fn user_namespace(tid: u32) -> Option<(u64, u64)> {
     let meta = std::fs::metadata(format!("/proc/{tid}/ns/user")).ok()?;

@@ -4,6 +4,7 @@
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory, prepare_early_changes};
 use dfs_tests::server::Server;
+use dfs_tests::shell::Running;
 use dfs_tests::system_overlay::SystemOverlay;
 use dfs_tests::{programs, shell, sys, tree, wait, world};
 use std::fs::{self, File};
@@ -191,6 +192,39 @@ pub(super) fn recovered(mount: &Mount) -> Vec<String> {
     sys::names(&mount.cache().join("recovered")).unwrap()
 }
 
+/// Lets other clients take the names that the mount `a` has acknowledged in `d`.
+pub(super) struct Administrator(Option<Running>);
+
+impl Administrator {
+    /// Will drop that mount's session. A command that started later would wait for the stopped
+    /// daemon to close its copies of the test's files.
+    pub(super) fn dropping(server: &Server) -> Administrator {
+        const SCRIPT: &str = r#"read line
+            find() { "$0" clients | awk '/courtesy.*mnt-a/ { print $1 }' | grep .; }
+            until session=$(find); do sleep 0.1; done
+            "$0" clients drop $session"#;
+        let mut command = Command::new("sh");
+        command.args(["-c", SCRIPT]).arg(programs::ours("dfs")).env("DFS_SERVER", server.source());
+        Administrator(Some(Running::start_with_input(command)))
+    }
+
+    /// Creates `d`, so that it is not an unfinished directory of that mount.
+    pub(super) fn creating(server: &Server) -> Administrator {
+        let mut command = Command::new(programs::ours("dfs"));
+        command.args(["mkdir", "/d"]).env("DFS_SERVER", server.source());
+        assert!(shell::output_within(BACK_WITHIN, command).status.success());
+        Administrator(None)
+    }
+
+    /// Call it when the mount is away.
+    pub(super) fn free_names(self) {
+        if let Some(mut script) = self.0 {
+            script.input("\n");
+            assert!(script.end_within(BACK_WITHIN).success());
+        }
+    }
+}
+
 /// When the mount returns after the server has restarted without its changes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Return {
@@ -200,10 +234,17 @@ enum Return {
 }
 
 /// Loses `changes` of the first mount. Before that mount returns late, a second one makes `theirs`.
-fn lose_and_return(how: Return, changes: Change, theirs: Change, check: fn(&Mount, &Mount)) {
+fn lose_and_return(
+    how: Return,
+    prepare: fn(&Server) -> Administrator,
+    changes: Change,
+    theirs: Change,
+    check: fn(&Mount, &Mount),
+) {
     world::run(LIMIT, move |w| {
         prepare_early_changes(w);
         let server = w.server_builder().short_session().start();
+        let administrator = prepare(&server);
         let mut a = w.mount(&server, "a");
         acknowledge_and_lose(&server, &a, changes);
         if how != Return::SameDaemonLater {
@@ -214,6 +255,7 @@ fn lose_and_return(how: Return, changes: Change, theirs: Change, check: fn(&Moun
         if how != Return::NewDaemonInGracePeriod {
             // Waits for the end of the grace period.
             fs::create_dir(b.at("other")).unwrap();
+            administrator.free_names();
             theirs(&b.at("d")).unwrap();
         }
         match how {
@@ -229,14 +271,26 @@ fn lose_and_return(how: Return, changes: Change, theirs: Change, check: fn(&Moun
 #[test]
 fn regression_early_changes_survive_a_crash_of_both() {
     for how in [Return::NewDaemonInGracePeriod, Return::NewDaemonLater] {
-        lose_and_return(how, every_kind_of_change, |_| Ok(()), assert_every_change_arrives);
+        lose_and_return(
+            how,
+            |_| Administrator(None),
+            every_kind_of_change,
+            |_| Ok(()),
+            assert_every_change_arrives,
+        );
     }
 }
 
 #[test]
 fn regression_early_changes_survive_a_missed_grace_period() {
     let how = Return::SameDaemonLater;
-    lose_and_return(how, every_kind_of_change, |_| Ok(()), assert_every_change_arrives);
+    lose_and_return(
+        how,
+        |_| Administrator(None),
+        every_kind_of_change,
+        |_| Ok(()),
+        assert_every_change_arrives,
+    );
 }
 
 pub(super) fn assert_is_recovered(mount: &Mount, content: &[u8], reason: &str) {
@@ -258,6 +312,7 @@ fn regression_refused_file_cancels_its_rename_and_the_removal_of_its_source() {
     for how in [Return::SameDaemonLater, Return::NewDaemonLater] {
         lose_and_return(
             how,
+            Administrator::creating,
             compress,
             |dir| fs::write(dir.join("temporary"), b"theirs"),
             |a, b| {
@@ -284,6 +339,7 @@ fn regression_loser_of_an_exclusive_creation_changes_nothing() {
     for how in [Return::SameDaemonLater, Return::NewDaemonLater] {
         lose_and_return(
             how,
+            Administrator::dropping,
             locked_work,
             |dir| fs::create_dir(dir.join("lock")),
             |a, b| {
@@ -303,6 +359,7 @@ fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_op
         // Other tests cannot see this cache, and would remove the record that umount needs.
         let _records = SystemOverlay::over(w, "/run");
         let (server, a, b) = w.two_mounts_with_short_sessions();
+        let administrator = Administrator::dropping(&server);
         let mut counter = File::create(a.at("counter")).unwrap();
         counter.sync_all().unwrap();
         let mut log = File::options().append(true).create(true).open(a.at("log")).unwrap();
@@ -321,6 +378,7 @@ fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_op
         append.run_for(Duration::from_millis(500));
         a.daemon().stop();
         server.kill_and_restart();
+        administrator.free_names();
         fs::create_dir(b.at("d/lock")).unwrap();
         a.daemon().resume();
         assert!(counter.sync_all().is_err(), "the writer is fenced");
@@ -362,6 +420,7 @@ fn regression_lock_file_that_stays_open_fences_its_loser() {
     world::run(LIMIT, |w| {
         prepare_early_changes(w);
         let (server, a, b) = w.two_mounts_with_short_sessions();
+        let administrator = Administrator::dropping(&server);
         let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
         warm_up(&dir);
         server.process().stop();
@@ -376,6 +435,7 @@ fn regression_lock_file_that_stays_open_fences_its_loser() {
         wait::pause(Duration::from_millis(2100));
         a.daemon().stop();
         server.kill_and_restart();
+        administrator.free_names();
         fs::write(b.at("d/lock"), b"theirs").unwrap();
         a.daemon().resume();
         assert!(lock.sync_all().is_err());
@@ -390,6 +450,7 @@ fn regression_unsaved_write_under_a_lost_lock_is_fenced_after_a_crash() {
     world::run(LIMIT, |w| {
         prepare_early_changes(w);
         let (server, mut a, b) = w.two_mounts_with_short_sessions();
+        let administrator = Administrator::dropping(&server);
         let mut counter = File::create(a.at("counter")).unwrap();
         counter.sync_all().unwrap();
         let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
@@ -403,6 +464,7 @@ fn regression_unsaved_write_under_a_lost_lock_is_fenced_after_a_crash() {
         a.kill();
         drop(counter);
         server.kill_and_restart();
+        administrator.free_names();
         fs::create_dir(b.at("d/lock")).unwrap();
         a.again();
         assert_is_recovered(&a, b"made under the lock", "cancelled");

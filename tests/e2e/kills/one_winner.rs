@@ -51,6 +51,18 @@ fn regression_new_directory_accepts_no_name_until_its_creator_returns() {
 }
 
 #[test]
+fn regression_server_that_restarts_before_the_lapse_still_protects_a_new_directory() {
+    world::run(LIMIT, |w| {
+        let (server, relay, a, b) = lock_without_a_link(w);
+        server.kill_and_restart();
+        assert_eq!(error_of_mkdir(&b, "d/lock"), Some(EBUSY));
+        relay.silence();
+        File::open(a.at("d")).unwrap().sync_all().unwrap();
+        assert_eq!(error_of_mkdir(&b, "d/lock"), Some(EEXIST));
+    });
+}
+
+#[test]
 fn dropped_client_blocks_no_directory() {
     world::run(LIMIT, |w| {
         let (server, relay, _a, b) = lock_without_a_link(w);

@@ -1,13 +1,14 @@
 //! Work that a refusal must cancel although it reaches the queue later, and work that a crash must
 //! not turn into a conflict (`docs/internals/design/delegated-directories.md`).
 
-use super::early::{BACK_WITHIN, Change, LIMIT, assert_is_recovered, recovered, warm_up};
+use super::early::{
+    Administrator, BACK_WITHIN, Change, LIMIT, assert_is_recovered, recovered, warm_up,
+};
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, prepare_early_changes};
 use dfs_tests::server::Server;
-use dfs_tests::{shell, sys, wait, world};
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use dfs_tests::{sys, wait, world};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -32,9 +33,10 @@ fn acknowledge<T: Send + 'static>(
 }
 
 /// Restarts the server without the changes of `a`, which returns after `b` has made `theirs`.
-fn overtake(server: &Server, a: &Mount, b: &Mount, theirs: Change) {
+fn overtake(server: &Server, a: &Mount, b: &Mount, administrator: Administrator, theirs: Change) {
     a.daemon().stop();
     server.kill_and_restart();
+    administrator.free_names();
     theirs(&b.at("d")).unwrap();
     a.daemon().resume();
 }
@@ -48,10 +50,13 @@ fn regression_call_that_waits_in_path_resolution_is_cancelled_by_a_refusal() {
         ("overwrite", |dir| fs::write(dir.join("file"), b"mine")),
         ("create", |dir| fs::write(dir.join("new"), b"mine")),
     ];
-    for (refused, calls) in [(LOCK, &CALLS[..]), (OUTPUT, &CALLS[..2])] {
+    let dropping: fn(&Server) -> Administrator = Administrator::dropping;
+    let cases = [(LOCK, dropping, &CALLS[..]), (OUTPUT, Administrator::creating, &CALLS[..2])];
+    for (refused, prepare, calls) in cases {
         world::run(LIMIT, move |w| {
             prepare_early_changes(w);
             let (server, a, b) = w.two_mounts_with_short_sessions();
+            let administrator = prepare(&server);
             // The first mount has not looked these up. The kernel would serialize lookups of one name.
             for (name, _) in calls {
                 fs::create_dir_all(b.at(name)).unwrap();
@@ -65,7 +70,7 @@ fn regression_call_that_waits_in_path_resolution_is_cancelled_by_a_refusal() {
             };
             let waiting = Vec::from_iter(calls.iter().map(start));
             waiting[0].run_for(UNTIL_WAITING);
-            overtake(&server, &a, &b, refused);
+            overtake(&server, &a, &b, administrator, refused);
             for ((name, call), waiting) in calls.iter().zip(waiting) {
                 let (cancelled, next) = waiting.within(BACK_WITHIN);
                 assert_eq!(
@@ -88,13 +93,14 @@ fn regression_stores_through_a_mapping_under_a_lost_lock_are_fenced_and_kept() {
     world::run(LIMIT, |w| {
         prepare_early_changes(w);
         let (server, a, b) = w.two_mounts_with_short_sessions();
+        let administrator = Administrator::dropping(&server);
         fs::write(a.at("mapped"), [b'.'; 19]).unwrap();
         let file = File::options().read(true).write(true).open(a.at("mapped")).unwrap();
         let mut mapping = Mapping::new(&file, 19, Sharing::Shared, false).unwrap();
         assert_eq!(mapping.get(0, 1), b".");
         acknowledge(&server, &a, LOCK);
         mapping.put(0, b"made under the lock");
-        overtake(&server, &a, &b, LOCK);
+        overtake(&server, &a, &b, administrator, LOCK);
         assert!(File::open(a.at("d")).unwrap().sync_all().is_err(), "the refusal");
         assert!(mapping.sync().is_err());
         assert_is_recovered(&a, b"made under the lock", "cancelled");
@@ -111,6 +117,7 @@ fn regression_open_files_of_a_lock_loser_are_not_created_after_a_crash() {
         world::run(LIMIT, move |w| {
             prepare_early_changes(w);
             let (server, mut a, b) = w.two_mounts_with_short_sessions();
+            let administrator = Administrator::dropping(&server);
             let daemon = a.daemon();
             let files = acknowledge(&server, &a, move |dir| {
                 let files =
@@ -122,6 +129,7 @@ fn regression_open_files_of_a_lock_loser_are_not_created_after_a_crash() {
             a.kill();
             drop(files);
             server.kill_and_restart();
+            administrator.free_names();
             lock(&b.at("d")).unwrap();
             a.again();
             assert_eq!(sys::names(&b.at("d")).unwrap(), ["lock", "old0", "old1", "old2", "old3"]);
@@ -174,7 +182,7 @@ fn regression_open_new_file_survives_a_crash_of_both_and_a_missed_grace_period()
         a.kill();
         drop(file);
         server.kill_and_restart();
-        fs::create_dir(b.at("d/theirs")).unwrap();
+        fs::create_dir(b.at("theirs")).unwrap();
         a.again();
         assert_eq!(recovered(&a), [""; 0]);
         assert_eq!(fs::read(b.at("d/new")).unwrap(), b"written");
@@ -195,75 +203,6 @@ fn regression_delivered_file_is_not_recovered_after_another_client_has_removed_i
         a.again();
         assert_eq!(recovered(&a), [""; 0]);
         assert!(!b.at("d/job").exists());
-    });
-}
-
-#[test]
-fn regression_loser_of_an_exclusive_creation_does_not_clean_up_the_file_of_the_winner() {
-    world::run(LIMIT, |w| {
-        prepare_early_changes(w);
-        let (server, a, b) = w.two_mounts_with_short_sessions();
-        let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
-        warm_up(&dir);
-        server.process().stop();
-        let mut output = File::create_new(dir.join("output")).unwrap();
-        output.write_all(b"mine").unwrap();
-        drop(realtime);
-        overtake(&server, &a, &b, |dir| fs::write(dir.join("output"), b"theirs"));
-        assert!(output.sync_all().is_err());
-        drop(output);
-        assert_is_recovered(&a, b"mine", "");
-        let (lost, other) = (dir.join("output"), dir.join("old0"));
-        let calls = [fs::rename(&lost, &other), fs::rename(&other, &lost), fs::remove_file(&lost)];
-        assert_eq!(calls.map(|call| call.unwrap_err().raw_os_error()), [Some(nix::libc::EIO); 3]);
-        assert_eq!(fs::read(b.at("d/output")).unwrap(), b"theirs");
-        fs::remove_file(other).expect("other names are not affected");
-        shell::script(LIMIT, &dir, "rm output");
-        assert!(!b.at("d/output").exists(), "other processes are not affected");
-    });
-}
-
-#[test]
-fn regression_loser_of_a_mkdir_removes_nothing_in_the_directory_of_the_winner() {
-    world::run(LIMIT, |w| {
-        prepare_early_changes(w);
-        let (server, a, b) = w.two_mounts_with_short_sessions();
-        // In a thread that ends.
-        acknowledge(&server, &a, LOCK);
-        overtake(&server, &a, &b, |dir| {
-            fs::create_dir_all(dir.join("lock/below"))?;
-            fs::write(dir.join("lock/below/data"), b"theirs")
-        });
-        // In another thread, or the next call would count as part of one that has waited.
-        let data = a.at("d/lock/below/data");
-        wait::within(LIMIT, "the lookup", move || {
-            wait::until_true(BACK_WITHIN, "the winner shows", || data.exists());
-        });
-        fs::write(a.at("d/lock/new"), b"mine").unwrap();
-        fs::rename(a.at("d/lock/new"), a.at("d/lock/mine")).expect("its own files are not guarded");
-        let removed = fs::remove_dir_all(a.at("d/lock"));
-        assert_eq!(removed.unwrap_err().raw_os_error(), Some(nix::libc::EIO));
-        assert_eq!(fs::read(b.at("d/lock/below/data")).unwrap(), b"theirs");
-    });
-}
-
-#[test]
-fn regression_loser_of_a_rename_without_replacement_does_not_remove_the_winner() {
-    world::run(LIMIT, |w| {
-        prepare_early_changes(w);
-        let (server, a, b) = w.two_mounts_with_short_sessions();
-        acknowledge(&server, &a, |dir| {
-            let (from, to) = (dir.join("old0"), dir.join("lock"));
-            Ok(renameat2(AT_FDCWD, &from, AT_FDCWD, &to, RenameFlags::RENAME_NOREPLACE)?)
-        });
-        overtake(&server, &a, &b, |dir| fs::write(dir.join("lock"), b"theirs"));
-        let lock = a.at("d/lock");
-        wait::within(LIMIT, "the read", move || {
-            let is_theirs = || fs::read(&lock).is_ok_and(|data| data == b"theirs");
-            wait::until_true(BACK_WITHIN, "the winner shows", is_theirs);
-        });
-        assert!(fs::remove_file(a.at("d/lock")).is_err());
-        assert_eq!(fs::read(b.at("d/lock")).unwrap(), b"theirs");
     });
 }
 

@@ -69,7 +69,11 @@ impl Rpc {
             }
             place.inspect(|place| place.end(outcome.as_ref().err()));
             drop(op);
-            outcome
+            // Only the queue needs to know why the outcome is unknown.
+            outcome.map_err(|error| match error.code {
+                Code::SessionExpired => FsError::new(Code::Io, error.message),
+                _ => error,
+            })
         })
     }
 
@@ -91,7 +95,7 @@ impl Rpc {
             if Q::MUTATES && op.as_ref().is_none_or(|op| op.sid != identity.sid) {
                 if doubtful {
                     let text = format!("{}: the session expired before the answer", Q::VERB.name());
-                    return Err(FsError::new(Code::Io, text));
+                    return Err(FsError::new(Code::SessionExpired, text));
                 }
                 *op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }

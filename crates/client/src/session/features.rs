@@ -9,11 +9,6 @@ impl Session {
         self.state().attached.ordered_calls
     }
 
-    /// Whether the server accepts directories with client-chosen inode numbers.
-    pub fn made_directories(&self) -> bool {
-        self.state().attached.made_directories
-    }
-
     /// Whether the server accepts symbolic links with client-chosen inode numbers.
     pub(crate) fn accepts_symlink_inodes(&self) -> bool {
         self.state().attached.made_symlinks

@@ -181,16 +181,6 @@ impl Vfs {
         self.client.pending.queue.may_be_refused_after(start.position)
     }
 
-    /// Shows the latest inodes whose exclusive creation had returned when the server refused it.
-    pub fn with_lost_inodes(&self, inspect: impl FnOnce(&std::collections::BTreeSet<Ino>)) {
-        inspect(self.client.pending.queue.fences().all.lost_inodes());
-    }
-
-    /// How many inodes were ever added to those of [`with_lost_inodes`](Vfs::with_lost_inodes).
-    pub fn lost_inode_count(&self) -> u64 {
-        self.client.pending.queue.fences().all.lost_inode_count()
-    }
-
     /// Announces a write-back of mapped pages, which a shutdown waits for until the result is dropped.
     pub fn begin_write_back(&self) -> impl Send + use<> {
         self.write_backs.subscribe()

@@ -109,9 +109,8 @@ impl NameServer {
         let state = State::start(setup, objects, settings, tasks)?;
         let server = NameServer::assemble(state, Start { now, position, counted, has_lookups })?;
         let sids = recovered.sessions.iter().map(|row| row.sid);
-        server.state.lock().lapses = Lapses::load(&*server.state.store, sids)?;
-        let absent = recovered.sessions.iter().filter(|row| row.absent).map(|row| row.sid);
-        server.state.lock().unfinished = UnfinishedDirectories::load(&*server.state.store, absent)?;
+        server.state.lock().lapses = Lapses::load(&*server.state.store, sids.clone())?;
+        server.state.lock().unfinished = UnfinishedDirectories::load(&*server.state.store, sids)?;
         server.load(recovered);
         reservations::restore(&server.state, &server.access);
         server.coherence.delegations.restore()?;
@@ -154,7 +153,7 @@ impl NameServer {
             catalog: state.catalog.clone(),
             timeline: Timeline::start(&state, &coherence),
             history: Arc::new(History::new(state.clone(), start.position)?),
-            sessions: Arc::new(Sessions::new(&state, &access)),
+            sessions: Arc::new(Sessions::new(&state, &access, &coherence)),
             record_locks: Arc::new(RecordLocks::new(&state, &access)),
             lock_list: Arc::new(LockList::new(&state, &lock_check)),
             files: Arc::new(FileReader::new(&state, &coherence, &access, &leases)),

@@ -167,7 +167,7 @@ pub(in crate::pending) fn cancellation(cause: &FsError) -> FsError {
 
 /// The error of a change that was made under a lost lock.
 pub(crate) fn lost_lock() -> FsError {
-    cancellation(&FsError::new(Code::Exists, "another client created the name"))
+    cancellation(&FsError::new(Code::Exists, "another client may have taken the name"))
 }
 
 fn call_position() -> Option<u64> {

@@ -8,14 +8,18 @@
 //! waits for a commit of its own. A record that outlives its delegation at worst causes a needless
 //! recall after a restart.
 //!
-//! Pages of the table enter a batch only while the committer builds it, so they are written in
-//! order, and before the end of their session.
+//! The marks of unfinished directories are saved with the delegations. Pages of both tables enter a
+//! batch only while the committer builds it, so they are written in order, and before the end of
+//! their session.
 
+use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
+use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{Flush, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve::Context;
-use crate::nameserver::state::delegation_table::DelegationTable;
+use crate::nameserver::state::inode_table::DelegationTable;
 use crate::nameserver::state::machines::Machines;
+use crate::nameserver::state::unfinished::Creation;
 use crate::nameserver::state::{NOBODY, State};
 use crate::storage::disk;
 use crate::storage::metadata::{Batch, Read};
@@ -30,25 +34,31 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-/// An operation whose batch also saves the delegation table.
+/// An operation whose batch also saves the delegations and the unfinished directories.
 pub struct RecordingOp {
-    /// `None` if only the table is saved.
+    /// `None` if only the tables are saved.
     op: Option<Arc<dyn Op>>,
     /// The session to which the reply may delegate directories.
     origin: SessionId,
+    creation: Option<Creation>,
     flush: Flush,
     rule: Enforcement,
     state: Weak<State>,
-    /// The version of the table in the batch; 0 if there has never been a delegation.
+    /// The version of the delegations in the batch; 0 if there has never been a delegation.
     version: AtomicU64,
+    /// The same for the marks of unfinished directories.
+    marks_version: AtomicU64,
 }
 
 impl RecordingOp {
     /// Must be called when the batch has been committed.
     pub fn committed(&self) {
-        let version = self.version.load(Ordering::Relaxed);
-        if let Some(state) = self.state.upgrade().filter(|_| version != 0) {
-            state.lock().delegations.saved(version, self.flush != Flush::Later);
+        let [version, marks] =
+            [&self.version, &self.marks_version].map(|it| it.load(Ordering::Relaxed));
+        if let Some(state) = self.state.upgrade().filter(|_| (version, marks) != (0, 0)) {
+            let (mut machines, is_durable) = (state.lock(), self.flush != Flush::Later);
+            machines.delegations.saved(version, is_durable);
+            machines.unfinished.marks.saved(marks, is_durable);
         }
     }
 }
@@ -91,6 +101,11 @@ impl Op for RecordingOp {
             }
             let version = machines.delegations.save(&mut txn.batch.answers);
             self.version.store(version, Ordering::Relaxed);
+            if let Some(creation) = self.creation.filter(|it| machines.is_remembered(it.sid)) {
+                machines.unfinished.record(creation, &outcome);
+            }
+            let version = machines.unfinished.marks.save(&mut txn.batch.answers);
+            self.marks_version.store(version, Ordering::Relaxed);
         }
         Ok(outcome)
     }
@@ -186,25 +201,39 @@ impl DelegationRecorder {
         Ok(())
     }
 
-    /// Wraps a change by `origin`, so that its batch records the delegations of its reply.
+    /// Wraps a change, so that its batch records the delegations of its reply to `origin`, and the
+    /// directories that it leaves unfinished.
     pub(crate) fn wrap(
         &self,
         origin: SessionId,
-        op: Arc<dyn Op>,
+        caller: &Caller,
+        mutation: &Mutation,
         rule: Enforcement,
     ) -> Arc<RecordingOp> {
-        self.recording_op(origin, op.flush(), Some((op, rule)))
+        let Mutation { ref op, is_unfinished, is_exclusive, drawn, .. } = *mutation;
+        let is_early = drawn.is_some();
+        let creation = Some(Creation {
+            sid: caller.sid,
+            op: caller.op,
+            is_unfinished,
+            is_exclusive,
+            is_early,
+        });
+        let only_tables = self.only_tables(op.flush());
+        Arc::new(RecordingOp { op: Some(op.clone()), origin, creation, rule, ..only_tables })
     }
 
-    fn recording_op(
-        &self,
-        origin: SessionId,
-        flush: Flush,
-        op: Option<(Arc<dyn Op>, Enforcement)>,
-    ) -> Arc<RecordingOp> {
-        let (op, rule) = op.map_or((None, Enforcement::Exempt), |(op, rule)| (Some(op), rule));
-        let (state, version) = (Arc::downgrade(&self.state), AtomicU64::new(0));
-        Arc::new(RecordingOp { op, origin, flush, rule, state, version })
+    fn only_tables(&self, flush: Flush) -> RecordingOp {
+        RecordingOp {
+            op: None,
+            origin: NOBODY,
+            creation: None,
+            flush,
+            rule: Enforcement::Exempt,
+            state: Arc::downgrade(&self.state),
+            version: AtomicU64::new(0),
+            marks_version: AtomicU64::new(0),
+        }
     }
 
     /// Records the current delegates of `inos`, and returns when a new leader would find them.
@@ -218,7 +247,7 @@ impl DelegationRecorder {
             (is_held, inos.iter().any(|ino| table.is_pending(*ino)))
         };
         if is_pending {
-            let op = self.recording_op(NOBODY, Flush::AsSet, None);
+            let op = Arc::new(self.only_tables(Flush::AsSet));
             Box::pin(self.state.commit_work(work_of(op.clone()))).await?;
             op.committed();
         }
@@ -237,13 +266,18 @@ impl DelegationRecorder {
             machines.delegations.is_modified()
         };
         if is_modified {
-            self.save_in_background(Flush::Later, || ());
+            self.save_later();
         }
+    }
+
+    /// Saves the tables, without waiting for the store.
+    pub(crate) fn save_later(&self) {
+        self.save_in_background(Flush::Later, || ());
     }
 
     /// Calls `then` if the commit succeeds. Otherwise the next change saves the table.
     fn save_in_background(&self, flush: Flush, then: impl FnOnce() + Send + 'static) {
-        let op = self.recording_op(NOBODY, flush, None);
+        let op = Arc::new(self.only_tables(flush));
         self.state.committer.submit(work_of(op.clone()), move |done| match done {
             Ok(_) => {
                 op.committed();

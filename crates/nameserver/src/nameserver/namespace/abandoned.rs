@@ -1,11 +1,8 @@
 //! Keeps new names out of the directories that an unreachable client has not finished
 //! (`docs/internals/design/delegated-directories.md`).
 
-use crate::nameserver::mutation::{Applied, Mutation};
-use crate::nameserver::op::Outcome;
 use crate::nameserver::state::State;
 use crate::nameserver::{Caller, resolve};
-use dfs_core::attr::Kind;
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::session::State as SessionState;
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
@@ -41,22 +38,4 @@ pub(super) fn check(state: &State, caller: &Caller, intents: &[(IntentKey, Hold)
         return Err(FsError::new(if is_away { Code::Busy } else { Code::Retry(RETRY) }, text));
     }
     Ok(())
-}
-
-/// Records a committed change, if it is a `mkdir`, a `symlink` or an `O_EXCL`.
-pub(super) fn record(state: &State, caller: &Caller, mutation: &Mutation, applied: &Applied) {
-    let Outcome { dir: Some(dir), object: Some(made), created: true, .. } = &applied.outcome else {
-        return;
-    };
-    if made.kind == Kind::File && !mutation.is_exclusive {
-        return;
-    }
-    let unfinished = &mut state.lock().unfinished;
-    let is_filling = unfinished.fill(caller.sid, dir.ino) || mutation.drawn.is_some();
-    if mutation.is_unfinished && unfinished.abandoned_by(dir.ino) == Some(caller.sid) {
-        // Its own names may date from before the lapse too.
-        unfinished.add_abandoned(caller.sid, made.ino, caller.op);
-    } else if mutation.is_unfinished && applied.kept.delegated.contains(&made.ino) {
-        unfinished.add(caller.sid, made.ino, caller.op, is_filling);
-    }
 }

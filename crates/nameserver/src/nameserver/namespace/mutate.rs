@@ -320,7 +320,6 @@ impl Mutator {
         // Also after an error, which can leave the outcome unknown.
         self.coherence.recent.record(&changed, self.state.clock.wall());
         let mut applied = self.applied(caller, running, done?)?;
-        abandoned::record(&self.state, caller, mutation, &applied);
         self.coherence.announce(changed);
         let dirs: Vec<Ino> = directories_of(&applied.outcome).collect();
         if let Err(error) = self.coherence.delegations.record(&dirs).await {
@@ -351,11 +350,9 @@ impl Mutator {
         let answer = machines.is_remembered(caller.sid).then_some(answer);
         // This change may remove the only path to a file that a session has open.
         let lookups = self.access.begin_save(&machines);
-        let (op, who) = (
-            self.coherence.delegations.wrap(origin, mutation.op.clone(), rule),
-            caller.who.clone(),
-        );
-        let work = Work::Op { op: op.clone(), who, answer, rows: lookups.rows() };
+        let op = self.coherence.delegations.wrap(origin, caller, mutation, rule);
+        let work =
+            Work::Op { op: op.clone(), who: caller.who.clone(), answer, rows: lookups.rows() };
         let (tx, rx) = oneshot::channel();
         let turn = self.state.committer.enqueue(work, move |done| {
             lookups.end(done.is_ok());

@@ -219,9 +219,14 @@ impl Sessions {
                             count => machines.recovery_counts.insert(sid, count),
                         };
                         let below = dfs_core::OpId(renew.finished_below_op);
-                        machines.unfinished.finish(sid, below, &inos(renew.unfinished));
+                        let has_finished =
+                            machines.unfinished.finish(sid, below, &inos(renew.unfinished));
                         // A renewal follows all earlier messages of the client.
                         machines.after_contact(now);
+                        drop(machines);
+                        if has_finished {
+                            self.coherence.delegations.save_later();
+                        }
                         Ok(())
                     }
                     Some(Effect::Refused(error)) => Err(error),

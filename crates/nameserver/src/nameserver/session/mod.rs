@@ -13,6 +13,7 @@ pub mod ephemeral;
 pub(crate) mod reclaim;
 pub mod traffic;
 
+use super::coherence::Coherence;
 use super::namespace::access::Access;
 use super::replies::wire_size;
 use super::state::State;
@@ -27,10 +28,11 @@ use std::sync::Arc;
 pub struct Sessions {
     state: Arc<State>,
     access: Arc<Access>,
+    coherence: Arc<Coherence>,
 }
 
 impl Sessions {
-    constructor!(state: State, access: Access);
+    constructor!(state: State, access: Access, coherence: Coherence);
 
     /// All sessions, by number.
     pub fn session_list(&self) -> Vec<v1::SessionInfo> {
@@ -58,6 +60,19 @@ impl Sessions {
     /// The number of sessions whose client ID starts with `tag`.
     pub fn clients(&self, tag: &[u8]) -> usize {
         self.state.lock().rows.values().filter(|row| row.uuid.starts_with(tag)).count()
+    }
+
+    /// Ends the one of those sessions that lapsed longest ago. Returns false if none has lapsed.
+    pub fn evict_lapsed(&self, tag: &[u8]) -> bool {
+        let mut machines = self.state.lock();
+        let lapsed = machines.sessions.sessions().filter_map(|it| match it.state {
+            session::State::Courtesy { since } if it.uuid.starts_with(tag) => Some((since, it.sid)),
+            _ => None,
+        });
+        let Some((_, sid)) = lapsed.min() else { return false };
+        let expire = session::Event::Expire { sid, reason: session::CloseReason::Crowded };
+        machines.session(self.state.clock.now(), expire);
+        true
     }
 }
 

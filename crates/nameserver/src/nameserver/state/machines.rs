@@ -11,7 +11,7 @@ mod sessions;
 
 use super::absences::Absences;
 use super::authors::{Author, Authors};
-use super::delegation_table::DelegationTable;
+use super::inode_table::DelegationTable;
 use super::journal::{Continuation, Entry, Record};
 use super::lapses::Lapses;
 use super::outbox::Outboxes;

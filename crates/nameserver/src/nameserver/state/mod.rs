@@ -1,7 +1,7 @@
 //! The state that all components share: the state machines, the journal and the stores.
 //!
 //! The state machines of `dfs-core` and the tables that their effects update (`uploads`,
-//! `preallocated`, `delegation_table`, `absences`, `replay`, `outbox`) are behind one mutex, which
+//! `preallocated`, `inode_table`, `absences`, `replay`, `outbox`) are behind one mutex, which
 //! is never held across a wait.
 //!
 //! A component locks the machines, steps them and unlocks them. Before the mutex is released, the
@@ -11,7 +11,7 @@
 pub(crate) mod absences;
 pub(crate) mod authors;
 pub(super) mod closes;
-pub(crate) mod delegation_table;
+pub(crate) mod inode_table;
 pub(crate) mod journal;
 pub(crate) mod lapses;
 pub(crate) mod lock_rights;

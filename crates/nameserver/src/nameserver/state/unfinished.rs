@@ -3,9 +3,15 @@
 //!
 //! While the creator is reachable, its delegation protects those names. If its session lapses, the
 //! directories are *abandoned* until it finishes them or the session ends.
+//!
+//! The batch of the change that begins the protection of a directory also stores its mark. The
+//! record of a lapse says which of the marked directories are abandoned.
 
+use super::inode_table::UnfinishedTable;
 use super::lapses;
+use crate::nameserver::op::Outcome;
 use crate::storage::metadata::Read;
+use dfs_core::attr::Kind;
 use dfs_core::limits::UNFINISHED_MAX;
 use dfs_core::{Ino, OpId, Result, SessionId};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -19,6 +25,21 @@ pub(crate) struct UnfinishedDirectories {
     by_session: HashMap<SessionId, BTreeMap<Ino, Directory>>,
     /// A part of those.
     abandoned: HashMap<Ino, SessionId>,
+    /// Those that are being filled.
+    pub(crate) marks: UnfinishedTable,
+}
+
+/// What a request says about the inode that it may create.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Creation {
+    pub(crate) sid: SessionId,
+    pub(crate) op: OpId,
+    /// It is a `mkdir` of an unfinished directory.
+    pub(crate) is_unfinished: bool,
+    /// It creates a file with `O_EXCL`.
+    pub(crate) is_exclusive: bool,
+    /// Its client has acknowledged it.
+    pub(crate) is_early: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -30,42 +51,66 @@ struct Directory {
 }
 
 impl UnfinishedDirectories {
-    /// The directories that these lapsed sessions have abandoned under earlier leaders.
+    /// The directories that earlier leaders have stored for these sessions.
     pub(crate) fn load(store: &dyn Read, sids: impl Iterator<Item = SessionId>) -> Result<Self> {
-        let mut all = UnfinishedDirectories::default();
-        for sid in sids {
-            for dir in lapses::load_abandoned(store, sid)? {
-                all.add_abandoned(sid, dir, OpId(0));
-            }
+        let mut all = Self { marks: UnfinishedTable::load(store, sids)?, ..Self::default() };
+        for (dir, sid) in Vec::from_iter(all.marks.holders()) {
+            all.add(sid, dir, OpId(0), true);
+        }
+        for (&sid, own) in &all.by_session {
+            let abandoned = lapses::load_abandoned(store, sid)?.into_iter();
+            all.abandoned
+                .extend(abandoned.filter(|dir| own.contains_key(dir)).map(|dir| (dir, sid)));
         }
         Ok(all)
     }
 
-    /// Records a new directory. Above the limit, the session's oldest one counts as finished.
-    pub(crate) fn add(&mut self, sid: SessionId, dir: Ino, op: OpId, is_filling: bool) {
-        let own = self.by_session.entry(sid).or_default();
-        own.insert(dir, Directory { op, is_filling });
-        if own.len() > PER_SESSION_MAX {
-            own.pop_first().and_then(|(oldest, _)| self.abandoned.remove(&oldest));
+    /// Records the outcome of a change, if it is a `mkdir`, a `symlink` or an `O_EXCL`.
+    pub(crate) fn record(&mut self, creation: Creation, outcome: &Outcome) {
+        let Outcome { dir: Some(dir), object: Some(made), created: true, .. } = outcome else {
+            return;
+        };
+        let Creation { sid, op, is_unfinished, is_exclusive, is_early } = creation;
+        if made.kind == Kind::File && !is_exclusive {
+            return;
+        }
+        let is_filling = self.fill(sid, dir.ino) || is_early;
+        if is_unfinished {
+            self.add(sid, made.ino, op, is_filling);
+            if self.abandoned_by(dir.ino) == Some(sid) {
+                // Its own names may date from before the lapse too.
+                self.abandoned.insert(made.ino, sid);
+            }
         }
     }
 
-    /// Like [`add`](Self::add), for a directory that no delegation protects.
-    pub(crate) fn add_abandoned(&mut self, sid: SessionId, dir: Ino, op: OpId) {
-        self.abandoned.insert(dir, sid);
-        self.add(sid, dir, op, true);
+    /// Records a new directory. Above the limit, the session's oldest one counts as finished.
+    fn add(&mut self, sid: SessionId, dir: Ino, op: OpId, is_filling: bool) {
+        let own = self.by_session.entry(sid).or_default();
+        if own.len() >= PER_SESSION_MAX
+            && let Some((oldest, _)) = own.pop_first()
+        {
+            self.abandoned.remove(&oldest);
+            self.marks.set(oldest, None);
+        }
+        own.insert(dir, Directory { op, is_filling });
+        self.marks.set(dir, is_filling.then_some(sid));
     }
 
     /// Records an exclusive creation in a directory. Returns whether that is unfinished.
-    pub(crate) fn fill(&mut self, sid: SessionId, dir: Ino) -> bool {
+    fn fill(&mut self, sid: SessionId, dir: Ino) -> bool {
         let own = self.by_session.get_mut(&sid).and_then(|own| own.get_mut(&dir));
-        own.map(|own| own.is_filling = true).is_some()
+        let Some(own) = own else { return false };
+        own.is_filling = true;
+        self.marks.set(dir, Some(sid));
+        true
     }
 
     /// Finishes the directories of a session's operations before `below`, with some exceptions.
-    pub(crate) fn finish(&mut self, sid: SessionId, below: OpId, except: &[Ino]) {
+    /// Returns whether that has removed a mark.
+    pub(crate) fn finish(&mut self, sid: SessionId, below: OpId, except: &[Ino]) -> bool {
         let except: HashSet<Ino> = except.iter().copied().collect();
-        self.retain(sid, |dir, own, _| own.op >= below || except.contains(&dir));
+        self.retain(sid, |dir, own, _| own.op >= below || except.contains(&dir))
     }
 
     /// Records a lapse, and returns the directories that the session abandons. A directory whose
@@ -91,21 +136,27 @@ impl UnfinishedDirectories {
     /// Finishes all directories of a session that has ended.
     pub(crate) fn forget(&mut self, sid: SessionId) {
         self.retain(sid, |_, _, _| false);
+        self.marks.forget(sid);
     }
 
-    /// `keeps` gets each directory of a session, and whether it is abandoned.
-    fn retain(&mut self, sid: SessionId, keeps: impl Fn(Ino, Directory, bool) -> bool) {
-        let Some(own) = self.by_session.get_mut(&sid) else { return };
+    /// `keeps` gets each directory of a session, and whether it is abandoned. Returns whether a
+    /// mark was removed.
+    fn retain(&mut self, sid: SessionId, keeps: impl Fn(Ino, Directory, bool) -> bool) -> bool {
+        let Some(own) = self.by_session.get_mut(&sid) else { return false };
+        let mut has_unmarked = false;
         own.retain(|dir, state| {
             let is_kept = keeps(*dir, *state, self.abandoned.contains_key(dir));
             if !is_kept {
                 self.abandoned.remove(dir);
+                self.marks.set(*dir, None);
+                has_unmarked |= state.is_filling;
             }
             is_kept
         });
         if own.is_empty() {
             self.by_session.remove(&sid);
         }
+        has_unmarked
     }
 }
 
@@ -154,15 +205,19 @@ mod tests {
     }
 
     #[test]
-    fn next_leader_finds_the_abandoned_directories() {
-        let (store, mut batch) = (MemoryStore::new(), Batch::default());
-        lapses::store(&mut batch, A, Seq(7), &[Ino(2), Ino(1 << 40)]);
+    fn next_leader_finds_the_unfinished_and_the_abandoned_directories() {
+        let (store, mut batch, mut all) = (MemoryStore::new(), Batch::default(), created(3));
+        lapses::store(&mut batch, A, Seq(7), &all.abandon(A, |_| true));
+        assert!(all.finish(A, OpId(2), &[]));
+        [4, 5].into_iter().for_each(|n| all.add(A, Ino(n), OpId(n), n == 4));
+        all.marks.save(&mut batch.answers);
         store.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
         let mut all = UnfinishedDirectories::load(&store, [A, SessionId(2)].into_iter()).unwrap();
-        assert_eq!(all.abandon(A, |_| false), [Ino(2), Ino(1 << 40)]);
+        let abandoned = [1, 2, 3, 4].map(|dir| all.abandoned_by(Ino(dir)).is_some());
+        assert_eq!(abandoned, [false, true, true, false]);
+        assert_eq!(all.abandon(A, |_| true), [2, 3, 4].map(Ino));
         assert_eq!(lapses::Lapses::load(&store, [A].into_iter()).unwrap().last(A), Seq(7));
-        all.finish(A, OpId(1), &[]);
-        assert_eq!(all.abandoned_by(Ino(2)), None);
+        assert!(all.finish(A, OpId(1), &[]) && all.marks.holders().next().is_none());
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The stored form of delegations, from which the next leader restores them
-//! (`docs/internals/formats.md`).
+//! The stored form of delegations and of unfinished directories, from which the next leader
+//! restores them (`docs/internals/formats.md`).
 //!
 //! Each session has an array of slots. It is stored in pages among the session's replies, and is
 //! deleted with them. Pages are numbered without gaps, and free slots are reused.
@@ -11,15 +11,19 @@ use crate::storage::metadata::Read;
 use dfs_core::{Ino, OpId, Result, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Page `n` is stored under this operation number plus `n`, above the pages of lookups.
-const FIRST_PAGE: u64 = 3 << 61;
 const PAGE_SLOTS: usize = 64;
 /// The table is not checked for ended delegations while it has at most this many.
 const SWEEP_MIN: usize = 8192;
 
-/// The delegations as the store has them, or will have them after the next save.
+/// The inodes that may be delegated. Its pages follow those of lookups.
+pub type DelegationTable = InodeTable<{ 3 << 61 }>;
+/// The unfinished directories whose names are protected.
+pub type UnfinishedTable = InodeTable<{ 7 << 60 }>;
+
+/// The inodes of each session as the store has them, or will have them after the next save. Page
+/// `n` is stored under the operation number `FIRST_PAGE + n`.
 #[derive(Debug, Default)]
-pub struct DelegationTable {
+pub struct InodeTable<const FIRST_PAGE: u64> {
     sessions: BTreeMap<SessionId, Slots>,
     /// The session and slot of each inode.
     positions: BTreeMap<Ino, (SessionId, usize)>,
@@ -48,38 +52,35 @@ struct Slot {
 
 const FREE: Slot = Slot { ino: Ino(0), version: 0 };
 
-fn key_of(sid: SessionId, page: usize) -> (SessionId, OpId) {
-    (sid, OpId(FIRST_PAGE + page as u64))
-}
-
 fn encode(slots: &[Slot]) -> Vec<u8> {
     slots.iter().flat_map(|slot| [slot.ino.0, slot.version]).flat_map(u64::to_le_bytes).collect()
 }
 
-/// The slots of a session. Only the last page can be short.
-fn read_slots(store: &dyn Read, sid: SessionId) -> Result<Vec<Slot>> {
-    let mut slots = Vec::new();
-    loop {
-        let (sid, op) = key_of(sid, slots.len() / PAGE_SLOTS);
-        let page = store.answer(sid, op)?.unwrap_or_default();
-        let numbers = page.as_chunks::<8>().0.as_chunks::<2>().0;
-        let numbers = numbers.iter().map(|slot| slot.map(u64::from_le_bytes));
-        slots.extend(numbers.map(|[ino, version]| Slot { ino: Ino(ino), version }));
-        if page.len() != PAGE_SLOTS * 16 {
-            return Ok(slots);
+impl<const FIRST_PAGE: u64> InodeTable<FIRST_PAGE> {
+    fn key_of(sid: SessionId, page: usize) -> (SessionId, OpId) {
+        (sid, OpId(FIRST_PAGE + page as u64))
+    }
+
+    /// The slots of a session. Only the last page can be short.
+    fn read_slots(store: &dyn Read, sid: SessionId) -> Result<Vec<Slot>> {
+        let mut slots = Vec::new();
+        loop {
+            let (sid, op) = Self::key_of(sid, slots.len() / PAGE_SLOTS);
+            let page = store.answer(sid, op)?.unwrap_or_default();
+            let numbers = page.as_chunks::<8>().0.as_chunks::<2>().0;
+            let numbers = numbers.iter().map(|slot| slot.map(u64::from_le_bytes));
+            slots.extend(numbers.map(|[ino, version]| Slot { ino: Ino(ino), version }));
+            if page.len() != PAGE_SLOTS * 16 {
+                return Ok(slots);
+            }
         }
     }
-}
 
-impl DelegationTable {
     /// Reads the pages of these sessions. Fails as the store does.
-    pub fn load(
-        store: &dyn Read,
-        sessions: impl IntoIterator<Item = SessionId>,
-    ) -> Result<DelegationTable> {
-        let (mut table, mut filled) = (DelegationTable::default(), Vec::new());
+    pub fn load(store: &dyn Read, sessions: impl IntoIterator<Item = SessionId>) -> Result<Self> {
+        let (mut table, mut filled) = (Self::default(), Vec::new());
         for sid in sessions {
-            let all = read_slots(store, sid)?;
+            let all = Self::read_slots(store, sid)?;
             let mut free = BTreeSet::new();
             for (index, slot) in all.iter().enumerate() {
                 match *slot {
@@ -162,11 +163,11 @@ impl DelegationTable {
     }
 
     /// Adds all modified pages to the rows of a batch, and returns their version. A page stays
-    /// modified until [`saved`](DelegationTable::saved), so a failed commit leaves no gap.
+    /// modified until [`saved`](Self::saved), so a failed commit leaves no gap.
     pub fn save(&self, answers: &mut BTreeMap<(SessionId, OpId), Vec<u8>>) -> u64 {
         for &(sid, page) in self.modified.keys() {
             let slots = self.sessions[&sid].all.chunks(PAGE_SLOTS).nth(page);
-            answers.insert(key_of(sid, page), encode(slots.expect("a modified page")));
+            answers.insert(Self::key_of(sid, page), encode(slots.expect("a modified page")));
         }
         self.version
     }
