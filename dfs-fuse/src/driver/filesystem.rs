@@ -16,6 +16,8 @@ impl Filesystem for Driver {
 
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         connect::configure(config, &self.vfs);
+        self.clears_set_id_by_mode =
+            !config.capabilities().contains(fuser::InitFlags::FUSE_HANDLE_KILLPRIV_V2);
         self.resends.iter_mut().for_each(|resends| resends.connected(config));
         self.short_reads.take_if(|_| config.kernel_abi() < size_probe::KERNEL_MIN);
         if !self.backings.offer(config) {

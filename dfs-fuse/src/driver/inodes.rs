@@ -6,7 +6,7 @@ use super::resent::Admission;
 use crate::process::task_status;
 use dfs_client::vfs::Entry;
 use dfs_core::access::{self, OwnerMap, Privilege};
-use dfs_core::attr::SetAttr;
+use dfs_core::attr::{S_ISGID, S_ISUID, SetAttr};
 use dfs_core::limits::NAME_MAX;
 use fuser::{
     AccessFlags, FileAttr, ReplyAttr, ReplyData, ReplyEmpty, ReplyStatfs, ReplyStatx, StatxAttr,
@@ -83,12 +83,20 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
     let merged =
         set.gid.and_then(|gid| Some((gid, numbers.owners().filter(OwnerMap::merges_groups)?)));
     numbers.set_owner(&mut set);
+    let may_come_from_write = call.driver.clears_set_id_by_mode && set.uid.or(set.gid).is_none();
     let work = async move {
         let creds = creds.for_inodes(&[ino]).await?;
         if let Some((gid, owners)) = merged {
             set.gid = Some(owners.group_after_chown(gid, vfs.client().attr(ino).await?.gid));
         }
         set.drop_suid = drops_suid(&set, creds.may(Privilege::SetId));
+        if let Some(mode) = set.mode.filter(|_| may_come_from_write) {
+            let attr = vfs.client().attr(ino).await?;
+            if !creds.owns(&attr) && only_clears_set_id(attr.mode, mode) {
+                // The server would refuse the mode, whereas this needs only write permission.
+                (set.mode, set.drop_suid) = (None, true);
+            }
+        }
         let entry = vfs.setattr(&creds, ino, fh, set).await?;
         if set.mode.is_some() {
             vfs.permissions_changed(ino).await;
@@ -105,6 +113,10 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
 /// (`fuse_setattr`). The server exempts directories.
 fn drops_suid(set: &SetAttr, privileged: bool) -> bool {
     set.uid.is_some() || set.gid.is_some() || (set.size.is_some() && !privileged)
+}
+
+fn only_clears_set_id(old_mode: u32, new_mode: u32) -> bool {
+    new_mode | (old_mode & (S_ISUID | S_ISGID)) == old_mode
 }
 
 pub fn readlink(call: Call<'_>, reply: ReplyData) {
@@ -149,6 +161,12 @@ pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn regression_mode_that_an_old_kernel_sends_for_a_write_is_recognized() {
+        assert!([0o775, 0o2775, 0o4775].into_iter().all(|new| only_clears_set_id(0o6775, new)));
+        assert!(![0o777, 0o755, 0o4775].into_iter().any(|new| only_clears_set_id(0o2775, new)));
+    }
 
     #[test]
     fn drops_suid_follows_linux() {

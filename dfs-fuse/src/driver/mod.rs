@@ -59,6 +59,8 @@ pub struct Driver {
     lock_owners: Arc<locks::Owners>,
     open_retries: Arc<open_retries::OpenRetries>,
     relative_times: Arc<relative_times::RelativeTimes>,
+    /// The kernel clears set-ID bits with a change of the mode, as before Linux 5.11.
+    clears_set_id_by_mode: bool,
     system_calls: Arc<system_calls::SystemCalls>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
@@ -156,6 +158,7 @@ impl Driver {
         let lock_owners = Arc::new(locks::Owners::inherited(&vfs));
         let ended = Box::new(ended);
         Ok(Driver {
+            clears_set_id_by_mode: false,
             resends: resent::Resends::of(vfs.client().table()),
             gate: Gate::new(waits.clone()),
             vfs,
