@@ -199,6 +199,26 @@ fn regression_failed_mount_leaves_the_directory_below_a_dead_one_covered() {
 }
 
 #[test]
+fn regression_directory_below_a_dead_mount_is_not_writable_during_the_next_mount() {
+    world::run(LIMIT, |w| {
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+        let version = release.split('.').map_while(|number| number.parse::<u32>().ok());
+        dfs_fixtures::require(version.ge([6, 5]), "Linux 6.5");
+        let server = w.server();
+        let mut a = w.mount(&server, "a");
+        for round in 0..3 {
+            a.kill();
+            let log = a.at(format!("log{round}"));
+            let writer =
+                wait::start("the logger", move || while std::fs::write(&log, "x").is_err() {});
+            a.again();
+            writer.within(LIMIT);
+            assert!(a.at(format!("log{round}")).exists(), "the file is beneath the mount");
+        }
+    });
+}
+
+#[test]
 fn options_unmount_saves_everything_and_a_new_mount_starts_from_its_cache() {
     world::run(LIMIT, |w| {
         let server = w.server();

@@ -7,6 +7,7 @@ use crate::cache::holder::Holder;
 use crate::cache::location::CacheLocation;
 use crate::cache::registry::CacheLock;
 use crate::command::cli::MountArgs;
+use crate::driver::Driver;
 use crate::exit::{Failure, Result};
 use crate::lifecycle::connection::Connection;
 use crate::lifecycle::daemonize::{self, Reporter, Side};
@@ -25,6 +26,7 @@ use dfs_client::vfs::Vfs;
 use dfs_threads::Threads;
 use fuser::Session;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -59,9 +61,7 @@ fn serve(plan: &Plan, mut lock: CacheLock, reporter: &mut Reporter) -> Result<()
     // The client must be dropped inside its runtime.
     let _inside = shutdown.runtime.enter();
     let mount = |driver| {
-        mounting::remove_dead(&plan.mountpoint)?;
-        let session =
-            Session::new(driver, &plan.mountpoint, &personal::config(&plan.args, &shutdown.vfs))?;
+        let session = mount_driver(plan, &shutdown.vfs, driver)?;
         if let Err(error) = watchdog::start(&plan.mountpoint) {
             tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
         }
@@ -73,6 +73,12 @@ fn serve(plan: &Plan, mut lock: CacheLock, reporter: &mut Reporter) -> Result<()
         reporter.ready();
         notify_service_manager();
     })
+}
+
+/// Creates the mount in the kernel.
+pub(crate) fn mount_driver(plan: &Plan, vfs: &Vfs, driver: Driver) -> io::Result<Session<Driver>> {
+    let (config, staging) = (personal::config(&plan.args, vfs), plan.location.cache.join("mount"));
+    mounting::replace_dead(&plan.mountpoint, &staging, |at| Session::new(driver, at, &config))
 }
 
 /// Starts the log, binds the metrics port, and names `pid` as the holder of the cache.

@@ -8,7 +8,8 @@ use fuser::{Config, MountOption, SessionACL};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{CWD, Mode, OFlags};
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, mount_bind, move_mount, open_tree};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -24,7 +25,7 @@ const DEAD_MAX: usize = 8;
 /// Bytes the kernel reads ahead, in KiB: the size of the largest request.
 const READ_AHEAD_KIB: u32 = 1024;
 
-/// Checks a mount point and canonicalizes its path. A dead mount on it stays until [`remove_dead`],
+/// Checks a mount point and canonicalizes its path. A dead mount on it stays until [`replace_dead`],
 /// or programs would write to the directory beneath while the server is unreachable.
 pub fn prepare(path: &Path) -> Result<PathBuf> {
     let fail = |why: String| Failure::mount(format!("mount point {} {why}", path.display()));
@@ -44,8 +45,38 @@ fn resolve(path: &Path) -> std::io::Result<PathBuf> {
     std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd()))
 }
 
-/// Detaches the dead mounts on a mount point, just before the next mount.
-pub(crate) fn remove_dead(mountpoint: &Path) -> std::io::Result<()> {
+/// Mounts in place of the dead mounts on a mount point, if there are any.
+///
+/// Root mounts at `staging` first, and slides that mount beneath the dead one, so that the directory
+/// is never exposed. fusermount3 cannot do that, and neither can Linux before 6.5.
+pub(crate) fn replace_dead<T>(
+    mountpoint: &Path,
+    staging: &Path,
+    mount: impl FnOnce(&Path) -> std::io::Result<T>,
+) -> std::io::Result<T> {
+    if !nix::unistd::geteuid().is_root() || !has_dead(mountpoint) {
+        return remove_dead(mountpoint).and_then(|()| mount(mountpoint));
+    }
+    remove_dead(staging).and_then(|()| std::fs::create_dir_all(staging))?;
+    let mounted = mount(staging).and_then(|session| {
+        match mount_beneath(staging, mountpoint) {
+            Ok(()) => detach(mountpoint),
+            Err(_) => remove_dead(mountpoint).and_then(|()| Ok(mount_bind(staging, mountpoint)?)),
+        }?;
+        detach(staging).map(|()| session)
+    });
+    // It is only an empty directory.
+    let _ = std::fs::remove_dir(staging);
+    mounted
+}
+
+fn mount_beneath(source: &Path, target: &Path) -> rustix::io::Result<()> {
+    let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let beneath = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_BENEATH;
+    move_mount(open_tree(CWD, source, clone)?, "", CWD, target, beneath)
+}
+
+fn remove_dead(mountpoint: &Path) -> std::io::Result<()> {
     for _ in 0..DEAD_MAX {
         if !has_dead(mountpoint) {
             return Ok(());

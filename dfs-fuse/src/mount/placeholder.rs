@@ -21,7 +21,7 @@ struct Nothing;
 
 impl Filesystem for Nothing {}
 
-/// Mounts the placeholder, unless a dead mount is there. [`mounting::remove_dead`] removes it.
+/// Mounts the placeholder, unless a dead mount is there. [`mounting::replace_dead`] removes it.
 pub(crate) fn cover(source: &str, mountpoint: &Path) -> Result<()> {
     if mounting::has_dead(mountpoint) {
         return Ok(());

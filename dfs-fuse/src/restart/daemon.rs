@@ -10,13 +10,12 @@ use crate::lifecycle::daemonize::Reporter;
 use crate::lifecycle::plan::Plan;
 use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::{daemon, watchdog};
-use crate::mount::mounting::{self, OwnMount};
+use crate::mount::mounting::OwnMount;
 use crate::mount::personal;
 use crate::notifier::Notifier;
 use dfs_client::handover::Table;
 use dfs_client::vfs::Takeover;
 use dfs_threads::Threads;
-use fuser::Session;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -102,11 +101,7 @@ fn mount(
     link: &Link,
 ) -> Result<(Connection, OwnMount, io::PipeWriter)> {
     let _inside = shutdown.runtime.enter();
-    let config = || personal::config(&plan.args, &shutdown.vfs);
-    let open = |driver| {
-        mounting::remove_dead(&plan.mountpoint)?;
-        Session::new(driver, &plan.mountpoint, &config())
-    };
+    let open = |driver| daemon::mount_driver(plan, &shutdown.vfs, driver);
     let connection = Connection::open(plan, shutdown, open)?;
     let own = connection.announce(plan)?;
     let hand_over = || {
