@@ -36,13 +36,15 @@ pub const GRANT_WAITERS: usize = 4096;
 pub const GRACE: Duration = SESSION_TERM;
 /// Longest retry delay given to a client during the grace period, which may end early.
 pub const GRACE_RETRY: Duration = Duration::from_secs(1);
-/// How long a lapsed session without conflicts is kept.
-pub const COURTESY_MAX: Duration = Duration::from_secs(24 * 3600);
+/// How long a lapsed session is kept. Only in that session can a laptop that was closed before a
+/// holiday send its last changes exactly once.
+pub const COURTESY_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// More lost objects than this expire a courtesy session.
 pub const LOST_MAX: usize = 4096;
 /// Sessions that have not ended. A further one evicts the session that lapsed longest ago.
 pub const SESSIONS_MAX: usize = 65_536;
-/// Sessions per member when authentication is enabled; further ones are refused.
+/// Sessions per member when authentication is enabled. A further one evicts a lapsed one, or is
+/// refused.
 pub const SESSIONS_PER_MEMBER: usize = 1024;
 /// Timeout for the authentication handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);

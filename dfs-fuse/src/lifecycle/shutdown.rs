@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const NAMED: usize = 5;
 
 // A message states this value.
-const _: () = assert!(dfs_core::limits::COURTESY_MAX.as_secs() == 24 * 3600);
+const _: () = assert!(dfs_core::limits::COURTESY_MAX.as_secs() == 30 * 24 * 3600);
 
 /// The end of a mount, reached by unmounting or by a signal.
 pub struct Shutdown {
@@ -172,7 +172,7 @@ impl Shutdown {
         });
         let pending = match unsaved.is_empty() {
             true => (!ended && pages.is_none())
-                .then(|| format!("metadata changes: {why}a mount within 24 h saves them")),
+                .then(|| format!("metadata changes: {why}a mount within 30 days saves them")),
             false => {
                 let fate = "it stays in the cache directory, and the next mount saves it";
                 Some(format!("{}: {why}{fate}", list_first(&unsaved)))

@@ -78,4 +78,8 @@ impl SessionOwners for NameServer {
     fn count_of(&self, tag: &[u8]) -> usize {
         self.sessions.clients(tag)
     }
+
+    fn evict_lapsed(&self, tag: &[u8]) -> bool {
+        self.sessions.evict_lapsed(tag)
+    }
 }

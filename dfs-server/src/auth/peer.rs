@@ -365,10 +365,17 @@ impl Peer {
         }
     }
 
-    /// Fails if the peer is unauthenticated or has too many sessions.
-    pub fn may_establish(&self, sessions: &impl SessionOwners) -> Result<()> {
+    /// Fails if the peer is unauthenticated or has too many sessions besides that of the client
+    /// `uuid`. A lapsed one gives way.
+    pub fn may_establish(&self, sessions: &impl SessionOwners, uuid: &[u8]) -> Result<()> {
         self.is_known()?;
-        if self.tag.is_some_and(|tag| sessions.count_of(&tag) >= SESSIONS_PER_MEMBER) {
+        let has_room = |tag: [u8; 8]| {
+            let is_back = || sessions.count_of(&self.identity(uuid)) > 0;
+            sessions.count_of(&tag) < SESSIONS_PER_MEMBER
+                || uuid.len() == 16 && is_back()
+                || sessions.evict_lapsed(&tag)
+        };
+        if !self.tag.is_none_or(has_room) {
             fail!(Busy, "{} has {SESSIONS_PER_MEMBER} sessions already", self.name());
         }
         Ok(())

@@ -48,6 +48,9 @@ pub trait SessionOwners {
 
     /// The number of sessions with this tag.
     fn count_of(&self, tag: &[u8]) -> usize;
+
+    /// Ends the one of them that lapsed longest ago. Returns false if none has lapsed.
+    fn evict_lapsed(&self, tag: &[u8]) -> bool;
 }
 
 impl<T: SessionOwners> SessionOwners for Arc<T> {
@@ -57,5 +60,9 @@ impl<T: SessionOwners> SessionOwners for Arc<T> {
 
     fn count_of(&self, tag: &[u8]) -> usize {
         T::count_of(self, tag)
+    }
+
+    fn evict_lapsed(&self, tag: &[u8]) -> bool {
+        T::evict_lapsed(self, tag)
     }
 }

@@ -88,8 +88,8 @@ fn no_attach() -> Status {
 impl Session for Services {
     async fn establish(&self, req: Request<EstablishReq>) -> Answer<EstablishRep> {
         self.answer("establish", NOBODY, async {
-            self.peer.may_establish(&self.server)?;
             let mut req = req.into_inner();
+            self.peer.may_establish(&self.server, &req.uuid)?;
             req.uuid = self.peer.identity(&req.uuid).into();
             self.peer.limit(&mut req.features);
             if self.security.is_some() {
