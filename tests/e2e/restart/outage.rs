@@ -240,12 +240,38 @@ fn regression_offline_shutdown_keeps_changes_over_a_reboot() {
         a.kill();
         drop(notes);
         relay.silence();
-        let random = "/proc/sys/kernel/random";
-        let reboot = format!("cat {random}/uuid >boot; mount --bind boot {random}/boot_id");
-        shell::script(STEP, w.dir(), &reboot);
+        reboot(w);
         a.again();
         let b = w.mount(&server, "b");
         wait::until_true(LIMIT, "the data", || fs::read(b.at("p/notes")).unwrap() == b"idea\n");
         assert!(b.at("p/final").exists() && !b.at("p/draft").exists());
     });
+}
+
+#[test]
+fn regression_power_loss_while_offline_keeps_the_changes_that_have_returned() {
+    world::run(LIMIT, |w| {
+        w.lengthen_deadlines();
+        let server = w.server();
+        let relay = Relay::to(server.address());
+        let mut a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
+        shell::script(STEP, a.path(), "mkdir p; cd p; echo text | tee a b c >draft; sync . *");
+        relay.cut();
+        fs::rename(a.at("p/draft"), a.at("p/final")).unwrap();
+        wait::until_true(STEP, "the flush", || {
+            fs::read(a.cache().join("checkpoint")).is_ok_and(|it| !it.starts_with(&[0; 8]))
+        });
+        a.kill();
+        relay.silence();
+        reboot(w);
+        a.again();
+        assert!(a.at("p/final").exists() && !a.at("p/draft").exists());
+    });
+}
+
+/// Changes the boot ID in this test's mount namespace.
+fn reboot(w: &world::World) {
+    let random = "/proc/sys/kernel/random";
+    let script = format!("cat {random}/uuid >boot; mount --bind boot {random}/boot_id");
+    shell::script(STEP, w.dir(), &script);
 }

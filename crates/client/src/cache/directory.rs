@@ -11,6 +11,7 @@
 //! slots                 writes that are acknowledged but not yet applied (slots.rs)
 //! pins                  pinned files: inode and size of each
 //! operations            changes that the server has not confirmed (pending/journal.rs)
+//! checkpoint            how far `operations` is on disk (pending/checkpoint.rs)
 //! deferred              earlier releases: creates not yet sent to the server (pending/compat.rs)
 //! fresh/                files about to replace working files; emptied at start
 //! overwritten/          earlier releases: bytes that such a mapping overwrote (compat.rs)
@@ -31,7 +32,8 @@ use std::time::{Duration, Instant};
 /// The subdirectories that always exist.
 const DIRECTORIES: [&str; 5] = ["data", "fresh", "unsaved", "mapped", "recovered"];
 /// The other entries of a client or its daemon, of any release.
-const OTHER_ENTRIES: [&str; 12] = [
+const OTHER_ENTRIES: [&str; 13] = [
+    "checkpoint",
     continuity::FILE,
     "deferred",
     "index.db",

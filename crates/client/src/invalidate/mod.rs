@@ -241,6 +241,9 @@ impl Events for Client {
     }
 
     fn beat(&self) {
+        if let Some(flush) = self.pending.queue.journal.due_flush() {
+            self.spawn_blocking(async move { flush() });
+        }
         if self.metadata.finish_directories() {
             self.session.outbox.request_renewal();
         }

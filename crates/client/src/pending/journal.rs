@@ -8,8 +8,9 @@
 //! The file is sparse, with a slot every 128 KiB. Numbers are little-endian, a record is an encoded
 //! [`Record`], and a length of 0 marks a free slot. Each change has its own slot, so the file needs
 //! no compaction. A kill can tear a write between pages, so a longer record gets its length last.
-//! Nothing is flushed: records survive the daemon, but not a power loss.
+//! Records survive the daemon, but only those of a [`Checkpoint`] survive a power loss.
 
+use super::checkpoint::{Checkpoint, Schedule};
 use crate::cache::Cache;
 use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::loss::Hold;
@@ -22,6 +23,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 const HEAD: usize = 8;
 const PAGE_BYTES: usize = 4096;
@@ -211,6 +213,8 @@ struct OpenJournal {
     file_system: u64,
     /// The record in each slot, to restore the file if the cache directory is removed.
     slots: Vec<Option<Record>>,
+    /// Locked during a flush.
+    schedule: Arc<tokio::sync::Mutex<Schedule>>,
 }
 
 enum SlotContent {
@@ -222,9 +226,9 @@ enum SlotContent {
 impl Journal {
     /// Opens or creates the journal of a cache. Returns the records of earlier daemons, in order.
     ///
-    /// Requests from another boot or a copied file are dropped. They may have been confirmed since,
-    /// and the server no longer recognizes those as repetitions. All requests are dropped if a record
-    /// is corrupt, because any of them may rely on it.
+    /// Requests from a copied file are dropped, and so are those from another boot that no checkpoint
+    /// covers. They may have been confirmed since, and the server no longer recognizes those as
+    /// repetitions. All requests are dropped if a record is corrupt, because any may rely on it.
     pub(crate) fn open(&self, cache: &Cache) -> Result<Vec<(Slot, Record)>> {
         let path = cache.operations_file();
         let failed = |e| FsError::new(Code::Io, format!("cannot open {}: {e}", path.display()));
@@ -247,11 +251,36 @@ impl Journal {
         self.0.lock().as_ref().is_some_and(|open| open.origin == record.origin)
     }
 
-    /// Sets the file system and the session's verifier for the records that follow.
+    /// Sets the file system and the session's verifier for the records that follow. Call it when
+    /// the requests of earlier daemons are gone.
     pub(crate) fn set_session(&self, file_system: u64, verifier: [u8; 16]) {
         if let Some(open) = &mut *self.0.lock() {
             (open.file_system, open.verifier) = (file_system, verifier);
+            if let Err(error) = Checkpoint::remove(&open.path) {
+                tracing::warn!(%error, "cannot remove the checkpoint of the operation journal");
+            }
         }
+    }
+
+    /// The blocking work that makes held-up requests durable, if it is due. Call it about once a
+    /// second.
+    pub(crate) fn due_flush(&self) -> Option<impl FnOnce() + Send + use<>> {
+        // A write to a slow disk must not delay the caller.
+        let open = self.0.try_lock()?;
+        let OpenJournal { path, origin, slots, schedule, .. } = open.as_ref()?;
+        let mut schedule = schedule.clone().try_lock_owned().ok()?;
+        let is_acknowledged = |it: &&Record| it.number != 0 && !it.is_awaited && !it.is_probe();
+        let requests = slots.iter().flatten().filter(is_acknowledged).map(|it| it.number);
+        let mut numbers = Vec::from_iter(requests);
+        numbers.sort_unstable();
+        let checkpoint = Checkpoint { number: schedule.step(numbers)?, origin: origin.clone() };
+        let path = path.clone();
+        Some(move || {
+            if let Err(error) = checkpoint.write(&path) {
+                tracing::warn!(%error, "cannot flush the operation journal");
+                *schedule = Schedule::default();
+            }
+        })
     }
 
     /// Writes the journal again after the cache directory was recreated.
@@ -297,7 +326,8 @@ impl OpenJournal {
         let file =
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         let origin = boot.into_iter().chain(file.metadata()?.ino().to_le_bytes()).collect();
-        Ok(OpenJournal { file, path, verifier, boot, origin, file_system: 0, slots: Vec::new() })
+        let (slots, schedule) = Default::default();
+        Ok(OpenJournal { file, path, verifier, boot, origin, file_system: 0, slots, schedule })
     }
 
     fn load(&mut self) -> io::Result<Vec<(Slot, Record)>> {
@@ -307,13 +337,13 @@ impl OpenJournal {
         if is_corrupt {
             tracing::warn!("the operation journal is corrupt; dropping its unconfirmed changes");
         }
-        let mut corrupt = Vec::new();
+        let (mut corrupt, checkpoint) = (Vec::new(), Checkpoint::read(&self.path));
         for (at, content) in found.into_iter().enumerate() {
             self.slots.push(None);
             match content {
                 SlotContent::Free => {}
                 SlotContent::Corrupt => corrupt.push(at),
-                SlotContent::Intact(record) if self.is_usable(&record, is_corrupt) => {
+                SlotContent::Intact(record) if self.is_usable(&record, &checkpoint, is_corrupt) => {
                     self.slots[at] = Some(*record);
                 }
                 SlotContent::Intact(record) => {
@@ -332,8 +362,11 @@ impl OpenJournal {
         Ok(slots.filter_map(|(at, record)| Some((Slot(at), record?))).collect())
     }
 
-    fn is_usable(&self, record: &Record, is_journal_corrupt: bool) -> bool {
-        record.number == 0 || record.origin == self.origin && !is_journal_corrupt
+    fn is_usable(&self, record: &Record, checkpoint: &Checkpoint, is_corrupt: bool) -> bool {
+        let is_same_file = record.origin.ends_with(&self.origin[self.boot.len()..]);
+        let is_flushed = record.origin == checkpoint.origin && record.number <= checkpoint.number;
+        let is_complete = record.origin == self.origin || is_same_file && is_flushed;
+        record.number == 0 || is_complete && !is_corrupt
     }
 
     fn read(&self, at: usize) -> io::Result<SlotContent> {
@@ -386,78 +419,4 @@ fn offset(slot: usize) -> u64 {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-    use dfs_proto::v1::UnlinkReq;
-    use tempfile::TempDir;
-
-    pub(in crate::pending) fn cache() -> (Cache, TempDir) {
-        let dir = tempfile::tempdir().unwrap();
-        (Cache::open(dir.path(), 1 << 30).unwrap(), dir)
-    }
-
-    /// The records that the next daemon would find.
-    pub(in crate::pending) fn left(cache: &Cache) -> Vec<Record> {
-        Journal::default().open(cache).unwrap().into_iter().map(|(_, record)| record).collect()
-    }
-
-    fn numbers(cache: &Cache) -> Vec<u64> {
-        left(cache).iter().map(|record| record.number).collect()
-    }
-
-    fn removal() -> Change {
-        Change::new(ChangeKind::Removal, 7, Some(Ino(9))).with_names(Ino(1), Name::new(b"f"))
-    }
-
-    fn add(journal: &Journal, number: u64) -> Option<Slot> {
-        let (request, mut slot) = (one_call::Request::Unlink(UnlinkReq::default()), None);
-        journal.write(&mut slot, Record::of_request(number, &removal(), request));
-        slot
-    }
-
-    fn opened(cache: &Cache) -> Journal {
-        let journal = Journal::default();
-        assert!(journal.open(cache).unwrap().is_empty());
-        journal
-    }
-
-    #[test]
-    fn operation_journal_returns_unconfirmed_records_in_order_and_is_bounded() {
-        let (cache, _dir) = cache();
-        let journal = opened(&cache);
-        let [first, _] = [1, 2].map(|number| add(&journal, number));
-        journal.clear(first);
-        assert_eq!(add(&journal, 3).unwrap().0, 0, "a free slot is used again");
-        assert_eq!(numbers(&cache), [2, 3]);
-        assert_eq!(left(&cache)[0].change(), removal());
-        assert_eq!((4..10_240).filter_map(|number| add(&journal, number)).count(), SLOTS_MAX - 2);
-    }
-
-    #[test]
-    fn regression_corrupt_record_drops_the_requests_that_may_rely_on_it() {
-        let (cache, _dir) = cache();
-        let journal = opened(&cache);
-        assert!([1, 2].into_iter().all(|number| add(&journal, number).is_some()));
-        assert!(journal.write(&mut None, Record::of_create(CommitReq::default())));
-        let bytes = std::fs::read(cache.operations_file()).unwrap();
-        for at in 0..HEAD + usize::from(bytes[0]) {
-            let mut wrong = bytes.clone();
-            wrong[at] ^= 1;
-            std::fs::write(cache.operations_file(), wrong).unwrap();
-            assert_eq!([numbers(&cache), numbers(&cache)], [[0], [0]], "at {at}");
-        }
-    }
-
-    #[test]
-    fn copied_operation_journal_keeps_only_deferred_creates() {
-        let ((original, _dir), (copy, _other)) = (cache(), cache());
-        let journal = opened(&original);
-        add(&journal, 1);
-        assert!(journal.write(&mut None, Record::of_create(CommitReq::default())));
-        std::fs::copy(original.operations_file(), copy.operations_file()).unwrap();
-        assert_eq!((numbers(&original), numbers(&copy)), (vec![0, 1], vec![0]));
-        std::fs::remove_file(original.operations_file()).unwrap();
-        journal.restore().unwrap();
-        assert_eq!(numbers(&original), [0, 1], "restored from memory");
-    }
-}
+pub(super) mod tests;

@@ -14,11 +14,13 @@
 //! | [`queue::fences`] | past refusals, for changes that reach the queue later |
 //! | [`holders`] | the programs whose changes rely on exclusive locks |
 //! | [`journal`] | all of these on disk; [`replay`] completes them after a crash |
+//! | [`checkpoint`] | the part of the journal that survives a power loss |
 //! | [`unflushed`] | acknowledged changes that may not survive a power loss of the server |
 //!
 //! Namespace changes other than file creation enter through `client/early.rs`.
 
 mod backlog;
+mod checkpoint;
 pub(crate) mod compat;
 pub(crate) mod creates;
 pub(crate) mod holders;
