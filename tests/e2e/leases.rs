@@ -2,6 +2,7 @@
 //!
 //! The guaranteed term is a constant, so tests that act within it keep their files in memory.
 
+mod conflict_copies;
 mod dropped;
 mod stopped;
 

@@ -4,6 +4,8 @@
 //! plain-text manifest. The data file is the renamed working file, so saving needs no space.
 //! Only the user removes entries. If the area is full, the work stays in the cache.
 
+mod copies;
+
 use crate::cache::{
     PreservedWork, Unusable, WorkingFile, allocated, io_error, make_dir, remove_file, replace,
 };
@@ -16,6 +18,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use tokio::sync::Notify;
 
 /// First line of a manifest.
 const TITLE: &str = "dfs recovered file 1";
@@ -84,6 +87,7 @@ pub struct RecoveryArea {
     added: Arc<Mutex<Vec<String>>>,
     last_count: Arc<AtomicU32>,
     is_counting: Arc<AtomicBool>,
+    copy_requested: Arc<Notify>,
 }
 
 impl RecoveryArea {
@@ -107,8 +111,9 @@ impl RecoveryArea {
 
     /// Opens the area for inspection while a daemon may use it. Nothing is created or cleaned up.
     pub fn of(dir: &Path) -> RecoveryArea {
-        let (added, last_count, is_counting) = Default::default();
-        RecoveryArea { dir: dir.to_owned(), limit: RECOVERED_LIMIT, added, last_count, is_counting }
+        let (added, last_count, is_counting, copy_requested) = Default::default();
+        let (dir, limit) = (dir.to_owned(), RECOVERED_LIMIT);
+        RecoveryArea { dir, limit, added, last_count, is_counting, copy_requested }
     }
 
     /// Moves the unsaved work of `file` here. The working file continues, empty, with version `ver`
@@ -265,8 +270,9 @@ impl RecoveryArea {
         self.dir.join(format!("{name}.data"))
     }
 
-    /// Removes an entry if it exists.
+    /// Removes an entry if it exists. Its copy on the server stays.
     pub fn remove(&self, name: &str) -> Result<()> {
+        remove_file(&self.copy_record(name))?;
         remove_file(&self.data_path(name))?;
         remove_file(&self.manifest_path(name))
     }

@@ -114,6 +114,7 @@ impl Connection {
                 working_directories::follow(vfs, self.numbers, device.into()),
             );
         }
+        dfs_threads::spawn_on(&shutdown.runtime, shutdown.vfs.clone().keep_copying_conflicts());
         let (gate, for_signals) = (self.gate, shutdown.clone());
         let finish = move || {
             gate.close();

@@ -108,6 +108,7 @@ impl Shutdown {
             let (sender, receiver) = std::sync::mpsc::channel();
             let vfs = self.vfs.clone();
             dfs_threads::spawn_on(&self.runtime, async move {
+                vfs.finish_conflict_copies().await;
                 vfs.shutdown().await;
                 let _ = sender.send(());
             });

@@ -39,7 +39,10 @@ pub use recovery::SweepReport;
 pub use working::{ReadOutcome, Snapshot, UploadedRange, WorkingFile};
 
 pub(crate) use directory::make_dir;
-pub(crate) use disk::{allocated, io_error, remove as remove_file, replace, sync_with_name};
+pub(crate) use disk::{
+    allocated, io_error, read_zero_filled, remove as remove_file, replace, stored_ranges,
+    sync_with_name,
+};
 pub(crate) use read_ahead::Reservation;
 pub(crate) use scratch::Scratch;
 pub(crate) use unusable::Unusable;

@@ -81,6 +81,9 @@ pub(crate) struct Record {
     /// Release 0.1.1 reads such a record as the fence of `uid`.
     #[prost(message, optional, tag = "21")]
     pub(crate) hold: Option<HoldEntry>,
+    /// The cause of `refusal` is that another client has created the name.
+    #[prost(bool, tag = "22")]
+    pub(crate) is_name_taken: bool,
 }
 
 /// A [`Hold`], for the next daemon.

@@ -175,7 +175,8 @@ fn settle_create(journal: &Journal, slot: Slot, mut create: Record, refusal: Opt
         // A restarted server of an earlier release accepts it only from the new session.
         Some(error) if error.code == Code::Fenced => {}
         Some(error) => {
-            create.refusal = error.to_string();
+            (create.refusal, create.is_name_taken) =
+                (error.to_string(), error.code == Code::Exists);
             if !journal.write(&mut slot, create) {
                 journal.clear(slot);
             }

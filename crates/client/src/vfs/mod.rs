@@ -7,6 +7,7 @@
 mod attr;
 mod cache;
 mod compat;
+mod conflicts;
 mod create;
 mod dir;
 mod early_attr;
@@ -81,6 +82,7 @@ pub struct Vfs {
     named_views: history::NamedViews,
     /// Has one receiver for each write-back in progress.
     write_backs: watch::Sender<()>,
+    copying: conflicts::Copying,
 }
 
 impl Vfs {
@@ -149,6 +151,7 @@ impl Vfs {
             personal,
             named_views: history::NamedViews::default(),
             write_backs,
+            copying: conflicts::Copying::default(),
         };
         if vfs.client.table().get::<()>(handover::Kind::ChecksPermissions.only()).is_some() {
             vfs.check_permissions();

@@ -63,6 +63,8 @@ pub enum Reason {
     LockLost,
     /// The create of the file was refused, with this error.
     CreateRefused(String),
+    /// The same, because another client has created that name. The create was not exclusive.
+    NameTaken(String),
     /// The commit was cancelled, with this error.
     Cancelled(String),
     /// The cache needs the space, and the commit fails with this error.
@@ -86,7 +88,7 @@ impl fmt::Display for Reason {
             Reason::Unwritten => out.write_str("the program ended before it wrote the new content"),
             Reason::JournalRefused => out.write_str("the file's journal could not be saved"),
             Reason::LockLost => out.write_str("the program that wrote it has lost a lock"),
-            Reason::CreateRefused(error) => {
+            Reason::CreateRefused(error) | Reason::NameTaken(error) => {
                 write!(out, "the server refused to create the file: {error}")
             }
             Reason::Cancelled(error) => out.write_str(error),
@@ -200,6 +202,14 @@ impl FileLosses {
     /// The reason for the recovery area.
     pub fn reason(&self) -> &Reason {
         &self.reason
+    }
+
+    /// Whether the unsaved data is intact, and another client has merely changed, replaced or
+    /// created the file first. Data under a lost lock must not reach the server, even as a copy.
+    pub fn is_ordinary_conflict(&self) -> bool {
+        matches!(self.reason, Reason::Conflict | Reason::FileGone | Reason::NameTaken(_))
+            && self.latest(Cause::Locks) == 0
+            && self.lost_locks.is_empty()
     }
 
     /// Whether the server has lost this version.
@@ -320,6 +330,17 @@ mod tests {
         [Event::Moved, Event::AttemptEnded].into_iter().for_each(|event| losses.step(event));
         assert!(!losses.is_moving() && losses.reason() == &Reason::Conflict);
         assert!(!after([Event::Rejected(Reason::LockLost), Event::Clean]).is_rejected());
+    }
+
+    #[test]
+    fn conflict_is_ordinary_only_without_a_lost_lock_or_damage() {
+        let is_ordinary = |event| after([event, Event::MoveBegan]).is_ordinary_conflict();
+        assert!(is_ordinary(Event::LeaseLost(None)));
+        assert!(is_ordinary(Event::Endangered(Reason::FileGone)));
+        let refused = Reason::CreateRefused(String::new());
+        let others = [Reason::Corrupt, Reason::MachineStopped, refused].map(Event::Endangered);
+        let under_locks = [Event::LocksLost, Event::WrittenUnder(None)];
+        assert!(!others.into_iter().chain(under_locks).any(is_ordinary));
     }
 
     #[test]

@@ -39,9 +39,18 @@ impl RecoveredFile {
 
     /// The file's original path, from the server's root.
     pub fn path(&self) -> Vec<u8> {
+        self.on_server(&self.entry.meta.path)
+    }
+
+    /// The path at which its mount has made a conflict copy, from the server's root.
+    pub(super) fn copy(&self) -> Option<Vec<u8>> {
+        self.area.copy_of(&self.entry.name).map(|path| self.on_server(&path))
+    }
+
+    fn on_server(&self, in_mount: &[u8]) -> Vec<u8> {
         let here = self.source.as_ref().map_or(&[][..], |source| &source.here);
-        let path = self.entry.meta.path.strip_prefix(b"/");
-        path.map_or(self.entry.meta.path.clone(), |path| [b"/", &join(here, path)[..]].concat())
+        let path = in_mount.strip_prefix(b"/");
+        path.map_or(in_mount.to_vec(), |path| [b"/", &join(here, path)[..]].concat())
     }
 
     /// The number of bytes that never reached the server.
@@ -65,9 +74,14 @@ impl RecoveredFile {
         Failure::new(&self.entry.name, what)
     }
 
-    /// Removes it.
+    /// Removes it, but not its copy on the server.
     pub fn remove(&self) -> Result<()> {
-        self.area.remove(&self.entry.name).about(&self.entry.name)
+        let copy = self.copy();
+        self.area.remove(&self.entry.name).about(&self.entry.name)?;
+        copy.inspect(|path| {
+            eprintln!("this does not remove the conflict copy {}", text::safe(path))
+        });
+        Ok(())
     }
 
     /// Connects to the file's server, as the file's writer if that server squashes root.

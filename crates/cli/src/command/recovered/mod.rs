@@ -100,18 +100,21 @@ fn ls(found: &[RecoveredFile], table: Table) -> Result<()> {
                 "user": entry.meta.uid,
                 "time": entry.meta.time.seconds,
                 "reason": entry.meta.reason,
+                "copy": found.copy().as_deref().map(String::from_utf8_lossy),
             })
         };
         return out.json(&found.iter().map(line).collect());
     }
     let mut rows = vec![row!["ENTRY", "SAVED", "UNSAVED", "FILE", "REASON"]];
     for found in found {
+        let copy = found.copy().map(|path| [b"; copied to ", &path[..]].concat());
+        let reason = [found.entry.meta.reason.as_bytes(), &copy.unwrap_or_default()].concat();
         rows.push(row![
             found.entry.name.as_str(),
             text::minute(found.entry.meta.time),
             text::size(found.unsaved()),
             out.name(&found.path()),
-            out.name(found.entry.meta.reason.as_bytes()),
+            out.name(&reason),
         ]);
     }
     out.table(&[Left, Left, Right, Left, Left], &rows)?;

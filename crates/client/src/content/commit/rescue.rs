@@ -251,6 +251,11 @@ impl Rescuer {
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
         self.services.page_cache.update_version(file, target.ver, target.size);
+        if file.lock().losses.is_ordinary_conflict()
+            && let Err(error) = self.recovered.request_copy(&entry.name)
+        {
+            tracing::warn!(entry = entry.name, %error, "cannot request a conflict copy");
+        }
         self.add_conflict(ending.map(|(code, _)| *code), entry);
         self.services.files.refusals.lock().remove(&file.ino);
         file.lock().losses.step(loss::Event::Moved);

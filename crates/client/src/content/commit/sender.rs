@@ -334,27 +334,29 @@ impl CommitSender {
                     record.is_under_lock && self.services.client.pending.holders.has_stopped(uid);
                 let known = known.or_else(|| is_stopped.then(|| Reason::LockLost.to_string()));
                 let refusal = match &known {
-                    Some(_) => known.clone(),
+                    Some(text) => Some(refusal_reason(text, record.is_name_taken && !is_lock)),
                     None => match self
                         .send_recovered_create(request, queue.journal.is_unsent(record))
                         .await
                     {
+                        Ok(()) => None,
                         Err(error) if error.code == Code::NotConnected => return,
-                        // Whatever the reason, another client may hold that lock by now.
-                        Err(error) if is_lock && is_final(&error) => {
-                            queue.fence_recovered_work(uid, None);
-                            Some(error.to_string())
+                        Err(error) => {
+                            // Whatever the reason, another client may hold that lock by now.
+                            if is_lock && is_final(&error) {
+                                queue.fence_recovered_work(uid, None);
+                            }
+                            Some(refusal_reason(&error, error.code == Code::Exists && !is_lock))
                         }
-                        sent => sent.err().map(|error| error.to_string()),
                     },
                 };
                 tracing::info!(
                     ino = request.ino,
-                    refusal,
+                    refusal = refusal.as_ref().map(Reason::to_string),
                     "a deferred create of the previous daemon"
                 );
                 if let Some(refusal) = refusal {
-                    self.recovered_create_refused(request, &refusal, known.is_some());
+                    self.recovered_create_refused(request, refusal, known.is_some());
                 }
             }
             queue.journal.clear(left.pop().and_then(|(slot, _)| slot));
@@ -363,8 +365,8 @@ impl CommitSender {
 
     /// Records the reason for the recovery area. Unless the refusal `is_certain`, the earlier daemon
     /// may have received the confirmation.
-    fn recovered_create_refused(&self, request: &v1::CommitReq, refusal: &str, is_certain: bool) {
-        let (ino, reason) = (Ino(request.ino), refusal_reason(refusal));
+    fn recovered_create_refused(&self, request: &v1::CommitReq, reason: Reason, is_certain: bool) {
+        let ino = Ino(request.ino);
         if let Some(file) = self.services.files.find(ino).filter(|file| file.lock().has_work()) {
             file.lock().losses.step(loss::Event::Endangered(reason));
         } else if let Some(new) = request.create.as_ref().filter(|_| is_certain) {
@@ -410,14 +412,15 @@ impl CommitSender {
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
         self.services.client.pending.refuse(&[*dir], &error);
         if let Some(file) = file {
-            file.lock().losses.step(loss::Event::Endangered(refusal_reason(&error)));
+            let reason = refusal_reason(&error, error.code == Code::Exists && !create.is_exclusive);
+            file.lock().losses.step(loss::Event::Endangered(reason.clone()));
             let is_empty_and_closed = {
                 let state = file.lock();
                 !state.has_work() && (state.open == 0 || state.closed)
             };
             if is_empty_and_closed {
                 let path = self.services.client.metadata.last_path(file.ino);
-                self.recover_empty(file.ino, path, create.creds.uid, refusal_reason(&error));
+                self.recover_empty(file.ino, path, create.creds.uid, reason);
             }
         }
         self.abandon_create(create, file);
@@ -466,8 +469,9 @@ fn last_write(file: &File) -> (u32, Option<u64>) {
 }
 
 /// The reason that the recovery area records for a refused create.
-fn refusal_reason(refusal: impl std::fmt::Display) -> Reason {
-    Reason::CreateRefused(refusal.to_string())
+fn refusal_reason(refusal: impl std::fmt::Display, is_name_taken: bool) -> Reason {
+    let reason = if is_name_taken { Reason::NameTaken } else { Reason::CreateRefused };
+    reason(refusal.to_string())
 }
 
 fn local_change(create: &PendingCreate) -> LocalChange {

@@ -1,0 +1,77 @@
+//! Copies of ordinary conflicts on the server (P23).
+
+use crate::history::sh;
+use dfs_tests::mount::Mount;
+use dfs_tests::test_user::TestUser;
+use dfs_tests::{shell, sys, wait, world};
+use nix::libc;
+use std::fs;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(180);
+const NOBODY: u32 = 65534;
+
+/// The names in `d` that end in `suffix`.
+fn copies(mount: &Mount, suffix: &str) -> Vec<PathBuf> {
+    let names = sys::names(&mount.at("d")).unwrap().into_iter();
+    names.filter(|name| name.ends_with(suffix)).map(|name| mount.at("d").join(name)).collect()
+}
+
+#[test]
+fn regression_conflict_is_copied_beside_its_file_for_a_writer_who_may_read_it() {
+    world::run(LIMIT, |w| {
+        let (server, mut a, b) = w.two_mounts_with_short_sessions();
+        let setup = "mkdir -m 777 d; cd d; echo base | tee secret >notes; chmod 622 secret; \
+            chmod 666 notes; sync . *";
+        shell::script(LIMIT, b.path(), setup);
+        let (writer, dir) =
+            (TestUser { uid: NOBODY, gid: NOBODY, ..TestUser::default() }, a.at("d"));
+        let files = writer.does(move || {
+            ["secret", "notes"].map(|name| {
+                let file = sys::open(&dir.join(name), libc::O_WRONLY).unwrap();
+                file.write_all_at(b"mine\n", 0).map(|()| file).unwrap()
+            })
+        });
+        a.kill();
+        drop(files);
+        shell::script(LIMIT, b.path(), "echo theirs | tee d/secret >d/notes");
+        a.again();
+        wait::until_true(LIMIT, "the copy", || copies(&a, ".dfs-conflict").len() == 1);
+        let list = || sh(w, &server, &format!("dfs recovered --cache {} ls", a.cache().display()));
+        wait::until_true(LIMIT, "its record", || list().contains("copied to /d/.notes."));
+        wait::until_true(LIMIT, "the other entry", || list().contains("/d/secret"));
+        // It waits for the copies that are due.
+        a.unmount();
+        let [copy] = &copies(&b, ".dfs-conflict")[..] else { panic!("{}", a.log()) };
+        let attr = copy.metadata().unwrap();
+        assert_eq!((attr.uid(), attr.mode() & 0o7777), (NOBODY, 0o600));
+        assert_eq!(fs::read(copy).unwrap(), b"mine\n");
+        assert_eq!(fs::read(b.at("d/notes")).unwrap(), b"theirs\n");
+        fs::remove_file(copy).unwrap();
+        a.again();
+        a.unmount();
+        assert_eq!(sys::names(&b.at("d")).unwrap(), ["notes", "secret"]);
+    });
+}
+
+#[test]
+fn copy_of_a_partly_cached_file_has_the_unsaved_bytes_and_says_so() {
+    const SIZE: usize = 3 << 20;
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts_with_short_sessions();
+        fs::create_dir(b.at("d")).unwrap();
+        fs::write(b.at("d/large"), vec![1; SIZE]).unwrap();
+        let file = sys::open(&a.at("d/large"), libc::O_WRONLY).unwrap();
+        file.write_all_at(b"mine", 1 << 20).unwrap();
+        a.daemon().stop();
+        fs::write(b.at("d/large"), "theirs").unwrap();
+        a.daemon().resume();
+        assert!(file.sync_all().is_err());
+        wait::until_true(LIMIT, "the copy", || !copies(&a, ".dfs-conflict-partial").is_empty());
+        let mut expected = vec![0; SIZE];
+        expected[1 << 20..][..4].copy_from_slice(b"mine");
+        assert!(fs::read(&copies(&b, ".dfs-conflict-partial")[0]).unwrap() == expected);
+    });
+}
