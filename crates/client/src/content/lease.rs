@@ -81,9 +81,13 @@ impl LeaseManager {
         // New data must not be committed under old permissions.
         interrupt::wait(self.client.wait_for(queue.holding(|ino| *ino == file.ino))).await?;
         loop {
-            if file.lock().machine.writable().is_some() {
-                file.lock().writer = lease_request.creds.uid;
-                return Ok(());
+            let held = file.lock().machine.writable();
+            if let Some(held) = held {
+                let uid = lease_request.creds.uid;
+                let earlier = std::mem::replace(&mut file.lock().writer, uid);
+                // The lease outlasts a close, but a recovery entry must go to the next user.
+                let is_next_user = earlier != uid && !file.view().working.has_work();
+                return if is_next_user { self.record_owner(file, uid, held) } else { Ok(()) };
             }
             let _turn = match lease_request.nonblock {
                 true => file.lease_queue.try_lock().map_err(|_| would_block(file))?,
