@@ -25,7 +25,8 @@ fn regression_conflict_is_copied_beside_its_file_for_a_writer_who_may_read_it() 
         let (server, mut a, b) = w.two_mounts_with_short_sessions();
         let setup = "mkdir -m 777 d; cd d; echo base | tee secret >notes; chmod 622 secret; \
             chmod 666 notes; sync . *";
-        shell::script(LIMIT, b.path(), setup);
+        // The mount keeps the leases that it has taken for root.
+        shell::script(LIMIT, a.path(), setup);
         let (writer, dir) =
             (TestUser { uid: NOBODY, gid: NOBODY, ..TestUser::default() }, a.at("d"));
         let files = writer.does(move || {
@@ -73,5 +74,30 @@ fn copy_of_a_partly_cached_file_has_the_unsaved_bytes_and_says_so() {
         let mut expected = vec![0; SIZE];
         expected[1 << 20..][..4].copy_from_slice(b"mine");
         assert!(fs::read(&copies(&b, ".dfs-conflict-partial")[0]).unwrap() == expected);
+    });
+}
+
+#[test]
+fn regression_unsaved_data_of_an_absent_mount_is_a_conflict_if_its_file_is_replaced() {
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts_with_short_sessions();
+        fs::create_dir(b.at("d")).unwrap();
+        let names = ["d/renamed-over", "d/recreated", "d/removed"];
+        names.iter().for_each(|name| fs::write(b.at(name), "base").unwrap());
+        let files = names.map(|name| sys::open(&a.at(name), libc::O_RDWR).unwrap());
+        files.iter().for_each(|file| file.write_all_at(b"mine", 0).unwrap());
+        a.daemon().stop();
+        fs::write(b.at("d/new"), "theirs").unwrap();
+        fs::rename(b.at("d/new"), b.at(names[0])).unwrap();
+        names[1..].iter().for_each(|name| fs::remove_file(b.at(name)).unwrap());
+        fs::write(b.at(names[1]), "theirs").unwrap();
+        fs::File::open(b.at("d")).unwrap().sync_all().unwrap();
+        a.daemon().resume();
+        assert_eq!(files.map(|file| file.sync_all().is_ok()), [false, false, true]);
+        wait::until_true(LIMIT, "the copies", || copies(&b, ".dfs-conflict").len() == 2);
+        assert!(copies(&b, ".dfs-conflict").iter().all(|it| fs::read(it).unwrap() == b"mine"));
+        let recovered = format!("dfs recovered --cache {}", a.cache().display());
+        let diff = format!("{recovered} diff $({recovered} ls | awk '/recreated/ {{ print $1 }}')");
+        assert!(sh(w, &server, &diff).contains("+mine"));
     });
 }

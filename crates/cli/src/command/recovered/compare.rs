@@ -5,6 +5,7 @@ use super::assemble;
 use dfs_core::sync::SyncedAttrs;
 use dfs_paths::client::Piece;
 use dfs_paths::failure::{Context, Failure, Result, joined};
+use dfs_paths::path::TreePath;
 use dfs_paths::progress::Progress;
 use dfs_paths::text;
 use dfs_paths::transfer::attributes::Attributes;
@@ -18,13 +19,21 @@ use tokio::sync::mpsc;
 /// Compares a recovered file with the current file on the server, using diff(1).
 pub async fn run(found: &RecoveredFile) -> Result<()> {
     let client = found.connect().await?;
-    let Some((path, entry)) = found.current(&client).await? else {
+    let mut current = found.current(&client).await?;
+    if let Some((path, doubt)) =
+        current.as_ref().and_then(|(at, it)| Some((at, found.doubt(at, it)?)))
+    {
+        eprintln!("dfs: {path}: {doubt}");
+    }
+    if current.is_none() && found.missing().is_empty() {
+        // Another file may have replaced it.
+        let path = TreePath::new(b"", &found.path());
+        current = client.find(&path).await?.map(|entry| (path, entry));
+    }
+    let Some((path, entry)) = current else {
         let hint = format!("`{}` prints what was recovered", found.command("show"));
         return Err(found.failure("the original file is not on the server").hint(hint));
     };
-    if let Some(doubt) = found.doubt(&path, &entry) {
-        eprintln!("dfs: {path}: {doubt}");
-    }
     let dir = tempfile::tempdir().about("diff")?;
     dfs_private::restrict(dir.path()).about("diff")?;
     let (current, recovered) = (dir.path().join("today"), dir.path().join("recovered"));

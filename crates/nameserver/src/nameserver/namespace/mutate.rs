@@ -417,6 +417,10 @@ impl Mutator {
     fn applied(&self, caller: &Caller, running: RegisteredMutation, done: Done) -> Result<Applied> {
         let mut outcome = done.outcome;
         self.track_unnamed(running.origin, &outcome);
+        let removed = [&outcome.object, &outcome.replaced].into_iter().flatten();
+        for file in removed.filter(|it| it.nlink == 0 && outcome.dir.is_some()) {
+            self.state.lock().revoke_lapsed_writers(self.state.clock.now(), file.ino);
+        }
         let keep = promises_for(&outcome);
         let is_abandoned = |dir| abandoned::by_another(&self.state, caller, dir).is_some();
         let may_delegate = !self.recall_near_limit(caller, &outcome)

@@ -2,8 +2,9 @@
 
 use super::{Effect, Machines};
 use crate::nameserver::state::journal::{Continuation, Entry};
+use dfs_core::grant::Mode;
 use dfs_core::session::{self, LostItem};
-use dfs_core::{BootTime, SessionId, callback, grant, lock};
+use dfs_core::{BootTime, Ino, SessionId, callback, grant, lock};
 use std::collections::VecDeque;
 
 impl Machines {
@@ -126,6 +127,19 @@ impl Machines {
         for effect in self.with_seq(|m, seq| m.sessions.step(now, event, seq)) {
             let answered = self.session_effect(now, effect, queue);
             debug_assert!(answered.is_none(), "a conflict has no reply");
+        }
+    }
+
+    /// Revokes the write leases of lapsed sessions on a file that has lost its last name. Their
+    /// clients then find out whether it was replaced, instead of saving their data out of sight.
+    pub(crate) fn revoke_lapsed_writers(&mut self, now: BootTime, ino: Ino) {
+        let has_lapsed = |sid: &SessionId| {
+            matches!(self.sessions.state(*sid), Some(session::State::Courtesy { .. }))
+        };
+        let leases = self.grants.holders(ino).filter(|it| it.mode == Mode::Write && !it.token);
+        for sid in Vec::from_iter(leases.map(|lease| lease.session).filter(has_lapsed)) {
+            let revoked = self.with_seq(|m, seq| m.grants.revoke_all(now, sid, ino, seq));
+            self.run(now, revoked.into_iter().map(Effect::Grant));
         }
     }
 
