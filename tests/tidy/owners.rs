@@ -95,6 +95,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/storage/src/metadata/postgres/password.rs",
             "dfs-server/src/auth/machine.rs",
             "dfs-server/src/auth/member_watch.rs",
+            "crates/client/src/account.rs",
             "crates/client/src/cache/",
             "crates/client/src/clock.rs",
             "crates/client/src/handover/log.rs",

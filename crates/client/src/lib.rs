@@ -11,6 +11,7 @@
 #[macro_use]
 mod compat;
 
+pub mod account;
 pub mod backoff;
 pub mod cache;
 pub mod client;

@@ -4,9 +4,8 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::NewMode;
 use dfs_core::{Code, errno};
 use nix::fcntl::OFlag;
-use nix::unistd::{Gid, Group, Uid, User, Whence, getgrouplist, lseek};
+use nix::unistd::{Gid, Group, Uid, User, Whence, lseek};
 use std::collections::HashMap;
-use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -30,11 +29,8 @@ pub fn caller(command: &str) -> dfs_proto::v1::User {
 /// The credentials of user `uid`, with the groups that this machine knows for that user, and the
 /// supplementary groups of `caller` except root's.
 pub(crate) fn as_user(caller: &dfs_proto::v1::User, uid: u32) -> dfs_proto::v1::User {
-    let account = User::from_uid(Uid::from_raw(uid)).ok().flatten();
-    let gid = account.as_ref().map_or(Credentials::nobody().gid, |account| account.gid.as_raw());
-    let groups_of = |it: User| getgrouplist(&CString::new(it.name).ok()?, it.gid).ok();
-    let known = account.and_then(groups_of).into_iter().flatten().map(Gid::as_raw);
-    let groups = known.chain(caller.groups.iter().copied().filter(|gid| *gid != 0)).collect();
+    let Credentials { gid, mut groups, .. } = dfs_client::account::credentials_of(uid);
+    groups.extend(caller.groups.iter().filter(|gid| **gid != 0));
     dfs_proto::v1::User { uid, gid, groups, client: caller.client.clone() }
 }
 

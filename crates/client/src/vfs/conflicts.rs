@@ -5,6 +5,7 @@
 //! it. It gets its name when it is complete. The entry stays in the recovery area.
 
 use super::{Found, OpenFlags, Vfs};
+use crate::account::credentials_of;
 use crate::cache::{io_error, read_zero_filled, stored_ranges};
 use crate::metadata::Key;
 use crate::recovered::Entry;
@@ -13,8 +14,6 @@ use dfs_core::attr::{NewMode, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
-use nix::unistd::{Gid, Uid, User, getgrouplist};
-use std::ffi::CString;
 use std::fs::File;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -158,19 +157,12 @@ impl Vfs {
         let local = match self.client.cache_user().filter(|user| user.uid == uid) {
             Some(user) => user,
             None => {
-                let lookup = self.client.spawn_blocking(async move { local_account(uid) });
-                let unknown = || Credentials::new(uid, Credentials::nobody().gid, Vec::new());
-                lookup.await.map_err(|_| Code::Io)?.unwrap_or_else(unknown)
+                let lookup = self.client.spawn_blocking(async move { credentials_of(uid) });
+                lookup.await.map_err(|_| Code::Io)?
             }
         };
         Ok(self.as_the_server_sees(local))
     }
-}
-
-fn local_account(uid: u32) -> Option<Credentials> {
-    let user = User::from_uid(Uid::from_raw(uid)).ok()??;
-    let groups = getgrouplist(&CString::new(user.name).ok()?, user.gid).ok()?;
-    Some(Credentials::new(uid, user.gid.as_raw(), groups.into_iter().map(Gid::as_raw).collect()))
 }
 
 /// Whether an error means that the original or its directory is gone, or closed to the writer.
