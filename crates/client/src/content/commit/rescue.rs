@@ -22,7 +22,6 @@ use dfs_core::loss::{self, Author, Reason, Stamp};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
-use dfs_proto::v1;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -170,11 +169,7 @@ impl Rescuer {
                 (base_ver.max(state.own_version), state.origin.uid)
             };
             match self.services.remote.request_rescue(file.ino, base_ver, fence).await {
-                Ok((held, update)) => {
-                    if update.attr.nlink == 0 && Box::pin(self.is_replaced(file)).await {
-                        self.services.remote.release_grant(file.ino, held.grant, held.fence).await;
-                        return self.give_up(file, Reason::FileGone);
-                    }
+                Ok((held, _)) => {
                     if let Err(error) = self.services.leases.record_owner(file, uid, held) {
                         tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot record the new lease");
                     }
@@ -197,28 +192,6 @@ impl Rescuer {
                 }
             }
         }
-    }
-
-    /// Whether the name of a removed file may lead to another one now, as after a save by rename.
-    async fn is_replaced(&self, file: &File) -> bool {
-        let (client, work) = (&self.services.client, file.view().working.unsaved());
-        let path = work.map(|work| self.path_of(file, work.header.owner.path)).unwrap_or_default();
-        let Some(path) = path.strip_prefix(b"/") else { return false };
-        let subtree = client.config.subtree.iter().map(|name| name.as_bytes());
-        let names = subtree.chain(path.split(|byte| *byte == b'/'));
-        let components = names.map(|name| name.to_vec().into()).collect();
-        let request = v1::LookupPathReq { caller: None, dir: client.session.root().0, components };
-        let creds = self.sender.commit_credentials(file.ino).await.unwrap_or_else(|_| system());
-        match client.call(&creds, request).await {
-            Ok(reply) => reply.attr.is_some(),
-            Err(error) => !matches!(error.code, Code::NotFound | Code::NotDirectory),
-        }
-    }
-
-    /// A path known to this daemon is more recent than the `journaled` one.
-    fn path_of(&self, file: &File, journaled: Vec<u8>) -> Vec<u8> {
-        let known = self.services.client.metadata.last_path(file.ino);
-        if known.starts_with(b"/") { known } else { journaled }
     }
 
     /// Moves the unsaved bytes to the recovery area and switches to the newest version. While the
@@ -265,10 +238,12 @@ impl Rescuer {
             return view.working.abandon(ver, size);
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
+        let known = self.services.client.metadata.last_path(file.ino);
         let refusal = self.services.files.refusals.lock().get(&file.ino).map(|error| error.code);
         let ending = REFUSALS.iter().find(|(code, _)| Some(*code) == refusal);
         let meta = Meta {
-            path: self.path_of(file, work.header.owner.path),
+            // A path known to this daemon is more recent than the journal's.
+            path: if known.starts_with(b"/") { known } else { work.header.owner.path },
             uid: work.header.owner.uid,
             reason: file.lock().losses.reason().to_string() + ending.map_or("", |(_, text)| text),
             time: self.services.client.clock.wall(),

@@ -169,7 +169,7 @@ fn s8_courtesy_ends_after_its_longest_time() {
     let mut b = bench();
     let (sid, _) = b.establish(1, 1);
     assert_eq!(b.wait(LAPSE_MS + 10_000), [Effect::Lapsed { sid }]);
-    assert_eq!(b.wait(DAY_MS - 10_001), []);
+    assert_eq!(b.wait(30 * DAY_MS - 10_001), []);
     let reason = CloseReason::AwayTooLong;
     assert_eq!(b.wait(1), [Effect::JournalClose { sid, reason }, Effect::Gone { sid }]);
     assert_eq!(b.table.next_deadline(), None);

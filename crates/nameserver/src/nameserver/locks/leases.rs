@@ -5,8 +5,8 @@ use super::slots::LockSlots;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::namespace::access::Access;
-use crate::nameserver::namespace::late_journals;
 use crate::nameserver::namespace::lock_check::LockCheck;
+use crate::nameserver::namespace::{late_journals, replaced};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
 use crate::nameserver::state::lock_rights;
@@ -265,6 +265,7 @@ impl Leases {
         if attr.content_ver != base_ver && !planted(Fault::NoBaseCheck) {
             fail!(Fenced, "inode {ino} has changed since version {base_ver}");
         }
+        replaced::check(&self.state, caller, &attr, old_fence)?;
         self.state.lock().admit(self.state.clock.now(), caller)?;
         let old = Guard { ino, grant: GrantId(old_fence.0), fence: old_fence };
         let first = self.state.inspect().rescued.get(&old_fence).copied().unwrap_or(old_fence);

@@ -24,6 +24,7 @@ pub(crate) mod mutate;
 pub(crate) mod preallocation;
 mod quota_rules;
 pub(crate) mod reads;
+pub(crate) mod replaced;
 pub(crate) mod reservations;
 pub(crate) mod returning_clients;
 #[cfg(test)]

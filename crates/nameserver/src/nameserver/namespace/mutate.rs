@@ -6,7 +6,7 @@
 use super::access::{Access, is_denied};
 use super::lock_check::LockCheck;
 use super::lookups::FIRST_PAGE;
-use super::{abandoned, late_changes, late_data, late_journals};
+use super::{abandoned, late_changes, late_data, late_journals, replaced};
 use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::changes::ChangedItems;
@@ -229,6 +229,7 @@ impl Mutator {
         let rule = self.quota_rule(caller, mutation, &intents)?;
         let before = self.access_in_views(&items)?;
         let applied = self.apply(caller, mutation, rule, running, items).await?;
+        replaced::revoke_leases(state, &intents, &applied.outcome);
         if !before.is_empty() {
             Box::pin(self.invalidate_old_names(before)).await?;
         }
@@ -417,10 +418,6 @@ impl Mutator {
     fn applied(&self, caller: &Caller, running: RegisteredMutation, done: Done) -> Result<Applied> {
         let mut outcome = done.outcome;
         self.track_unnamed(running.origin, &outcome);
-        let removed = [&outcome.object, &outcome.replaced].into_iter().flatten();
-        for file in removed.filter(|it| it.nlink == 0 && outcome.dir.is_some()) {
-            self.state.lock().revoke_lapsed_writers(self.state.clock.now(), file.ino);
-        }
         let keep = promises_for(&outcome);
         let is_abandoned = |dir| abandoned::by_another(&self.state, caller, dir).is_some();
         let may_delegate = !self.recall_near_limit(caller, &outcome)

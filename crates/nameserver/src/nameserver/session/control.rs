@@ -214,13 +214,7 @@ impl Sessions {
                             blocked_on: blocked_on.unwrap_or(0),
                         };
                         machines.outboxes.send(sid, from_server::Kind::RenewAck(ack));
-                        match renew.recovered {
-                            0 => machines.recovery_counts.remove(&sid),
-                            count => machines.recovery_counts.insert(sid, count),
-                        };
-                        let below = dfs_core::OpId(renew.finished_below_op);
-                        let has_finished =
-                            machines.unfinished.finish(sid, below, &inos(renew.unfinished));
+                        let has_finished = record_report(&mut machines, sid, renew);
                         // A renewal follows all earlier messages of the client.
                         machines.after_contact(now);
                         drop(machines);
@@ -322,6 +316,16 @@ impl Sessions {
             machines.outboxes.shutdown();
         }
     }
+}
+
+/// Records what a renewal says about its client. Returns whether it has finished a directory.
+fn record_report(machines: &mut Machines, sid: SessionId, renew: v1::Renew) -> bool {
+    match renew.recovered {
+        0 => machines.recovery_counts.remove(&sid),
+        count => machines.recovery_counts.insert(sid, count),
+    };
+    let unfinished = Vec::from_iter(renew.unfinished.into_iter().map(ino_from));
+    machines.unfinished.finish(sid, dfs_core::OpId(renew.finished_below_op), &unfinished)
 }
 
 /// Sends the recalls that an earlier stream may have lost.

@@ -26,11 +26,12 @@ use crate::timers::timers;
 use dfs_core::callback::{self, CallbackManager, Key, MutationId};
 use dfs_core::grant::{self, GrantTable};
 use dfs_core::lock::{self, LockTable};
+use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, SessionTable};
 use dfs_core::{BootTime, Fence, FsError, Ino, RequestId, Result, Seq, SessionId, negotiate};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Notify, oneshot};
 
@@ -42,6 +43,8 @@ pub struct Machines {
     pub grants: GrantTable,
     /// The leases from `Rescue` whose data is not committed yet, with those that they replace.
     pub(crate) rescued: HashMap<Fence, Fence>,
+    /// The names in the removal that has cost a lapsed session its lease.
+    pub(crate) removed_names: BTreeMap<Fence, Vec<(Ino, Name)>>,
     /// Who has changed each inode.
     pub(crate) authors: Authors,
     /// Callback promises and invalidations.
@@ -110,6 +113,7 @@ impl Machines {
             }),
             grants: GrantTable::new(),
             rescued: HashMap::new(),
+            removed_names: BTreeMap::new(),
             authors,
             hub: CallbackManager::new(callback::Config {
                 pushes_above,

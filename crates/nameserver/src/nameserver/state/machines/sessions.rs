@@ -4,7 +4,7 @@ use super::{Effect, Machines};
 use crate::nameserver::state::journal::{Continuation, Entry};
 use dfs_core::grant::Mode;
 use dfs_core::session::{self, LostItem};
-use dfs_core::{BootTime, Ino, SessionId, callback, grant, lock};
+use dfs_core::{BootTime, Fence, Ino, SessionId, callback, grant, lock};
 use std::collections::VecDeque;
 
 impl Machines {
@@ -130,17 +130,18 @@ impl Machines {
         }
     }
 
-    /// Revokes the write leases of lapsed sessions on a file that has lost its last name. Their
-    /// clients then find out whether it was replaced, instead of saving their data out of sight.
-    pub(crate) fn revoke_lapsed_writers(&mut self, now: BootTime, ino: Ino) {
+    /// Revokes the write leases of lapsed sessions on a file, and returns their fences.
+    pub(crate) fn revoke_lapsed_writers(&mut self, now: BootTime, ino: Ino) -> Vec<Fence> {
         let has_lapsed = |sid: &SessionId| {
             matches!(self.sessions.state(*sid), Some(session::State::Courtesy { .. }))
         };
         let leases = self.grants.holders(ino).filter(|it| it.mode == Mode::Write && !it.token);
-        for sid in Vec::from_iter(leases.map(|lease| lease.session).filter(has_lapsed)) {
-            let revoked = self.with_seq(|m, seq| m.grants.revoke_all(now, sid, ino, seq));
+        let leases = Vec::from_iter(leases.filter(|lease| has_lapsed(&lease.session)));
+        for lease in &leases {
+            let revoked = self.with_seq(|m, seq| m.grants.revoke_all(now, lease.session, ino, seq));
             self.run(now, revoked.into_iter().map(Effect::Grant));
         }
+        leases.iter().map(|lease| lease.fence).collect()
     }
 
     fn record_loss(&mut self, sid: SessionId, item: LostItem) {
