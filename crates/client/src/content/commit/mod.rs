@@ -203,7 +203,10 @@ impl Committer {
             let ahead = self.uploader.end_uploads(file).await;
             let Some(mut job) = self.prepare(file, ahead, from).await? else {
                 file.wait_until(|state| !state.losses.is_moving()).await;
-                return match file.lock().losses.admit(stamp, Access::Commit) {
+                let state = file.lock();
+                return match state.losses.admit(stamp, Access::Commit) {
+                    // The lease was lost just before the snapshot.
+                    Verdict::Proceed if state.has_work() => continue,
                     Verdict::Proceed => Ok(false),
                     _ => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
                 };

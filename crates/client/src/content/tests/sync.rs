@@ -1,11 +1,13 @@
 //! Tests of the durability that commits request.
 
 use super::rig::{Rig, flags, root, run};
+use crate::client::ContentHooks;
 use crate::content::WritePosition;
 use crate::content::remote::{ContentRequest, Update};
 use crate::types::OpenFlags;
 use crate::vfs::Vfs;
 use dfs_core::{Code, Ino};
+use dfs_proto::v1;
 use std::sync::Arc;
 
 #[test]
@@ -107,5 +109,25 @@ fn regression_appender_can_only_append_after_its_lock_was_broken() {
         writer.write(fh, WritePosition::End, b"+", false).await.unwrap();
         rig.content.fsync(fh).await.unwrap();
         assert_eq!(rig.fake.lock().bytes(7), b"other+");
+    });
+}
+
+#[test]
+fn regression_fsync_saves_data_whose_lease_is_revoked_just_before_the_snapshot() {
+    run(async {
+        let (rig, fh) = Rig::with_new_file().await;
+        rig.content.write(fh, 0, b"kept", false).await.unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
+        let gate = file.gate.read().await;
+        let revoke = async {
+            while file.commit_queue.try_lock().is_ok() {
+                tokio::task::yield_now().await;
+            }
+            let fence = rig.fake.lock().files.get_mut(&7).unwrap().held.take().unwrap();
+            ContentHooks::revoked(&*rig.content, v1::Revoked { grant: fence, fence, ino: 7 });
+            drop(gate);
+        };
+        tokio::join!(rig.content.fsync(fh), revoke).0.unwrap();
+        assert_eq!(rig.fake.lock().bytes(7), b"kept");
     });
 }
