@@ -2,12 +2,17 @@
 
 use crate::history::sh;
 use dfs_tests::mount::Mount;
+use dfs_tests::relay::Relay;
+use dfs_tests::shell::Running;
 use dfs_tests::test_user::TestUser;
 use dfs_tests::{shell, sys, wait, world};
 use nix::libc;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
@@ -99,5 +104,35 @@ fn regression_unsaved_data_of_an_absent_mount_is_a_conflict_if_its_file_is_repla
         let recovered = format!("dfs recovered --cache {}", a.cache().display());
         let diff = format!("{recovered} diff $({recovered} ls | awk '/recreated/ {{ print $1 }}')");
         assert!(sh(w, &server, &diff).contains("+mine"));
+    });
+}
+
+#[test]
+fn regression_data_of_a_program_that_is_killed_offline_outlasts_the_replacement_of_its_file() {
+    world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("python3");
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        let a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
+        let b = w.mount(&server, "b");
+        shell::script(LIMIT, b.path(), "mkdir d; echo base >d/f; sync d/f");
+        // A shell would close a copy of the descriptor, and thus commit the file.
+        let mut command = Command::new("python3");
+        let script = "import os; os.write(os.open('d/f', os.O_WRONLY), b'mine\\n'); \
+            print(flush=True); input()";
+        let output = w.dir().join("output");
+        command
+            .args(["-c", script])
+            .current_dir(a.path())
+            .stdout(fs::File::create(&output).unwrap());
+        let mut writer = Running::start_with_input(command);
+        wait::until_true(LIMIT, "the write", || output.metadata().unwrap().len() > 0);
+        relay.cut();
+        kill(Pid::from_raw(writer.pid()), Signal::SIGKILL).unwrap();
+        writer.end_within(LIMIT);
+        shell::script(LIMIT, b.path(), "echo theirs >d/new; mv d/new d/f");
+        relay.silence();
+        wait::until_true(LIMIT / 6, "the copy", || copies(&b, ".dfs-conflict").len() == 1);
+        assert_eq!(fs::read(&copies(&b, ".dfs-conflict")[0]).unwrap(), b"mine\n");
     });
 }

@@ -59,8 +59,10 @@ impl Vfs {
     /// Makes the copies that are due. One that fails is tried again by the next call.
     async fn copy_conflicts(&self) {
         let (area, _turn) = (&self.content.rescuer.recovered, self.copying.turn.lock().await);
-        let due = area.due_copies().unwrap_or_default().into_iter();
-        for entry in due.take_while(|_| !self.copying.is_late()) {
+        let due = area.due_copies().inspect_err(|error| {
+            tracing::warn!(%error, "cannot list the conflict copies that are due");
+        });
+        for entry in due.into_iter().flatten().take_while(|_| !self.copying.is_late()) {
             let settled = match Box::pin(self.copy_beside_original(&entry)).await {
                 Ok(path) => {
                     tracing::warn!(entry = entry.name, path = %path.escape_ascii(),

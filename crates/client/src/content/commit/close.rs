@@ -119,6 +119,8 @@ impl Committer {
 
     /// After a close: commits the remaining work, or drops an unlinked inode.
     async fn closed(self: &Arc<Self>, file: &Arc<File>, unsaved: bool) {
+        // The commit of an interrupted close decides first: the file may have been replaced (P23).
+        drop(file.commit_queue.lock().await);
         if self.orphans.drop_if_orphan(file).await {
             return;
         }
