@@ -14,6 +14,8 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
+/// A probe reads this while no key is known. `NoSuchKey` is an answer too.
+const ABSENT_KEY: &str = "dfs-probe";
 /// The pauses between attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -34,7 +36,8 @@ pub struct Page {
 }
 
 /// Single requests. They fail with `NotFound` only if the server says that the key does not exist,
-/// with `AccessDenied` or `Invalid` if the settings are wrong, and otherwise with `Unavailable`.
+/// with `AccessDenied` or `Invalid` if the settings are wrong, with `Retry` if the server throttles
+/// them, and otherwise with `Unavailable`.
 pub trait Backend: Send + Sync {
     /// Reads a value, or only its `first` bytes.
     fn get(&self, key: String, first: Option<u64>) -> BoxFuture<'_, Result<Bytes>>;
@@ -189,7 +192,8 @@ impl Bucket {
     /// The keys of the page lack `prefix`.
     pub(crate) async fn list(&self, prefix: &str, token: Option<String>) -> Result<Page> {
         let full = self.full(prefix);
-        let page = self.request("list", prefix, Load::Light, move |it, full| it.list(full, token));
+        let page =
+            self.request("list", prefix, Load::Listing, move |it, full| it.list(full, token));
         let Page { keys, next } = page.await?;
         self.note_listed(&keys);
         let relative = |(key, bytes): (String, _)| Some((key.strip_prefix(&full)?.into(), bytes));
@@ -274,7 +278,7 @@ impl Bucket {
         // When the failures began between which other keys could be read, and their number.
         let mut isolated = None;
         let FsError { code, message } = loop {
-            let Failure { error, silence, is_outage } =
+            let Failure { mut error, silence, is_outage } =
                 match self.attempt(operation, key, load, send.clone()).await {
                     Ok(value) => return Ok(value),
                     Err(failure) => failure,
@@ -284,9 +288,18 @@ impl Bucket {
                 break error;
             }
             self.traffic.lock().failed += 1;
+            if !is_outage && load.gets_more_time_after(silence) {
+                continue;
+            }
             let (failed_at, waited) = *first_failure.get_or_insert((Instant::now(), silence));
+            // Providers throttle ranges of keys, so other values prove nothing about this one.
+            let is_throttled = matches!(error.code, Code::Retry(_));
+            if is_throttled {
+                error.code = Code::Unavailable;
+            }
             if operation == "get"
                 && !is_outage
+                && !is_throttled
                 && let Some(probed) = self.read_other(key).await
             {
                 let (since, failures) = isolated.get_or_insert((Instant::now(), 0));
@@ -324,7 +337,7 @@ impl Bucket {
 
     /// Whether the server answers a small request, if only with a refusal.
     async fn is_answering(&self) -> bool {
-        let Some(key) = self.readability.lock().probes("").pop() else { return false };
+        let key = self.readability.lock().probes("").pop().unwrap_or_else(|| ABSENT_KEY.into());
         *self.traffic.lock().requests.entry("get").or_default() += 1;
         let reply = self.backend.get(self.full(&key), Some(1)).await;
         !reply.is_err_and(|error| error.code == Code::Unavailable)

@@ -179,5 +179,13 @@ pub(crate) async fn find_data(bucket: &Bucket, volume: Option<u64>) -> Result<Op
         let (digits, _) = key.strip_prefix("dfs-")?.split_once('/')?;
         u64::from_str_radix(digits, 16).ok().filter(|id| key.starts_with(&directory(*id)))
     };
-    Ok(bucket.list(&start, None).await?.keys.iter().find_map(volume_of))
+    let mut token = None;
+    loop {
+        // A page may be empty although more follow.
+        let page = bucket.list(&start, token).await?;
+        match (page.keys.iter().find_map(volume_of), page.next) {
+            (None, Some(next)) => token = Some(next),
+            (found, _) => return Ok(found),
+        }
+    }
 }

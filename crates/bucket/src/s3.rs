@@ -1,5 +1,6 @@
 //! Everything that needs the feature `s3`: the client of an S3 server, and zstd.
 
+mod container;
 mod errors;
 mod listing;
 #[cfg(test)]
@@ -12,6 +13,7 @@ mod xml;
 
 use crate::{Backend, Page};
 use bytes::Bytes;
+use container::Token;
 use dfs_core::{Code, FsError, Result};
 use errors::{classify, is_invalid_range};
 use futures_util::future::BoxFuture;
@@ -64,7 +66,27 @@ pub(crate) fn connect(bucket: &str) -> Result<Arc<dyn Backend>> {
         roots.extend(tls::read_bundle(path.as_ref())?);
     }
     let roots = Some(roots).filter(|_| !is_set(ClientConfigKey::AllowInvalidCertificates));
-    Ok(Arc::new(S3::new(builder.with_bucket_name(bucket), roots)?))
+    let builder = with_bucket(builder, bucket)?;
+    Ok(Arc::new(S3::with_token(builder, roots, variable("AWS_CONTAINER_AUTHORIZATION_TOKEN"))?))
+}
+
+/// For virtual-hosted addresses, the crate expects the bucket in the endpoint and ignores its name.
+fn with_bucket(builder: AmazonS3Builder, bucket: &str) -> Result<AmazonS3Builder> {
+    let builder = builder.with_bucket_name(bucket);
+    let value = |key| builder.get_config_value(&key);
+    let endpoint = value(Key::S3Endpoint).or(value(Key::Endpoint));
+    let endpoint = endpoint.filter(|_| is_true(value(Key::VirtualHostedStyleRequest)));
+    let Some((scheme, rest)) = endpoint.as_deref().and_then(|it| it.split_once("://")) else {
+        return Ok(builder);
+    };
+    let url = reqwest::Url::parse(&format!("{scheme}://{rest}")).ok();
+    if url.is_none_or(|url| url.domain().is_none() || url.path() != "/") {
+        return Err(invalid(
+            "AWS_VIRTUAL_HOSTED_STYLE_REQUEST needs a host name without a path in AWS_ENDPOINT_URL",
+        ));
+    }
+    let endpoint = format!("{scheme}://{bucket}.{}", rest.trim_end_matches('/'));
+    Ok(builder.with_config(Key::S3Endpoint, endpoint))
 }
 
 /// Only an endpoint that is written with `http://` is unencrypted.
@@ -97,7 +119,7 @@ fn check_settings(builder: &AmazonS3Builder, may_ask_instance: bool) -> Result<(
     let sources = [
         [Key::AccessKeyId, Key::SecretAccessKey],
         [Key::WebIdentityTokenFile, Key::RoleArn],
-        [Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
+        [Key::ContainerCredentialsFullUri; 2],
         [Key::ContainerCredentialsRelativeUri; 2],
     ];
     if may_ask_instance || sources.iter().any(|keys| keys.iter().all(|key| value(*key).is_some())) {
@@ -111,8 +133,18 @@ fn invalid(why: impl ToString) -> FsError {
 }
 
 impl S3 {
-    /// Trusts the certificates `roots`, or with `None` every server.
+    #[cfg(test)]
     fn new(builder: AmazonS3Builder, roots: Option<tls::Certificates>) -> Result<S3> {
+        S3::with_token(builder, roots, None)
+    }
+
+    /// Trusts the certificates `roots`, or with `None` every server. `token` is that of a container.
+    fn with_token(
+        builder: AmazonS3Builder,
+        roots: Option<tls::Certificates>,
+        token: Option<String>,
+    ) -> Result<S3> {
+        let (builder, token) = Token::take(builder, token);
         let value = |key| builder.get_config_value(&key);
         let endpoint = value(Key::S3Endpoint).or(value(Key::Endpoint)).unwrap_or_default();
         if roots.as_ref().is_some_and(Vec::is_empty) && !endpoint.starts_with("http://") {
@@ -120,18 +152,23 @@ impl S3 {
                 "no CA certificates were found: install ca-certificates, or set AWS_CA_BUNDLE",
             ));
         }
-        let secrets = [Key::SecretAccessKey, Key::Token].into_iter().filter_map(value).collect();
+        let secrets = [Key::SecretAccessKey, Key::Token].into_iter().filter_map(value);
+        let secrets = secrets.chain(token.value.clone()).collect();
         let region = value(Key::Region).unwrap_or_else(|| DEFAULT_REGION.into());
         // `Bucket` repeats and counts requests. The crate would also log the bodies of errors.
         let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         let tls = tls::config(roots)?;
         // The signer needs the source of credentials, which only a complete client exposes.
-        let plain =
-            builder.clone().with_http_connector(Connector { tls: tls.clone(), signer: None });
+        let plain = builder.clone().with_http_connector(Connector {
+            tls: tls.clone(),
+            signer: None,
+            token,
+        });
         let credentials = plain.build().map_err(invalid)?.credentials().clone();
         let signer = Some(Arc::new(Signer { credentials: credentials.clone(), region }));
         let builder = builder.with_credentials(credentials);
-        let client = builder.with_http_connector(Connector { tls, signer }).build();
+        let client =
+            builder.with_http_connector(Connector { tls, signer, token: Token::default() }).build();
         let runtime = RUNTIME.as_ref().map_err(invalid)?;
         Ok(S3 { client: client.map_err(invalid)?, runtime, secrets })
     }

@@ -5,23 +5,22 @@ use dfs_core::{Code, FsError};
 use http::StatusCode;
 use object_store::RetryError;
 use std::error::Error;
+use std::time::Duration;
 use std::{fmt, io};
 
 /// Error codes that a repeated request can cure, whatever their status is.
-const TRANSIENT: [&str; 12] = [
+const TRANSIENT: [&str; 7] = [
     "BadDigest",
     "IDPCommunicationError",
     "IncompleteBody",
     "InternalError",
     "OperationAborted",
-    "RequestLimitExceeded",
     "RequestTimeout",
-    "ServiceUnavailable",
-    "SlowDown",
-    "Throttling",
-    "TooManyRequests",
     "XAmzContentSHA256Mismatch",
 ];
+/// Error codes of an overloaded server, whatever their status is.
+const THROTTLED: [&str; 5] =
+    ["RequestLimitExceeded", "ServiceUnavailable", "SlowDown", "Throttling", "TooManyRequests"];
 /// Error codes for missing rights that also come with other statuses than 401 and 403.
 const DENIED: [&str; 4] = ["AccessDenied", "ExpiredToken", "InvalidAccessKeyId", "InvalidToken"];
 /// The most characters of a provider's text in a message.
@@ -61,11 +60,15 @@ impl ErrorReply {
     fn class(&self) -> Code {
         match (self.status.as_u16(), self.code.as_str()) {
             (404, "NoSuchKey") => Code::NotFound,
+            // Despite its name, MinIO sends this for an object of which too few shards are intact.
+            (_, "SlowDownRead") => Code::Unavailable,
+            (429 | 503, _) => Code::Retry(Duration::ZERO),
+            (_, code) if THROTTLED.contains(&code) => Code::Retry(Duration::ZERO),
             (_, code) if TRANSIENT.contains(&code) => Code::Unavailable,
             (_, code) if DENIED.contains(&code) => Code::AccessDenied,
             (401 | 403, _) => Code::AccessDenied,
             // A proxy's 404 says nothing about the key. A restarting proxy sends it too.
-            (404, "") | (408 | 409 | 412 | 423 | 425 | 429 | 499, _) => Code::Unavailable,
+            (404, "") | (408 | 409 | 412 | 423 | 425 | 499, _) => Code::Unavailable,
             // A successful reply can have an error in its body, as for deleting a locked key.
             (200, code) if code.contains("SlowDown") || code.is_empty() => Code::Unavailable,
             (200 | 300..=499 | 501 | 507, _) => Code::Invalid,
@@ -126,8 +129,11 @@ fn describe(error: &object_store::Error) -> (Code, String) {
         && let Some(status) = failed.status()
     {
         let reply = ErrorReply::new(status, failed.body().unwrap_or_default(), None);
-        let code =
-            if reply.class() == Code::Unavailable { reply.class() } else { Code::AccessDenied };
+        let code = if reply.class().is_repeated() {
+            Code::Retry(Duration::ZERO)
+        } else {
+            Code::AccessDenied
+        };
         return (code, format!("cannot get credentials: {reply}"));
     }
     match find::<rustls::Error>(error) {

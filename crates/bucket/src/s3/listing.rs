@@ -10,22 +10,24 @@ use object_store::list::{PaginatedListOptions, PaginatedListResult};
 const TOKEN: char = 't';
 const MARKER: char = 'm';
 
-/// The reply's `IsTruncated`, as an extension of the response.
-#[derive(Clone, Copy)]
-pub(super) struct IsTruncated(bool);
+/// The reply's `IsTruncated` and `NextMarker`, as an extension of the response.
+#[derive(Clone)]
+pub(super) struct IsTruncated(bool, Option<String>);
 
 impl IsTruncated {
     /// `None` unless the body is a whole listing. `object_store` would take any other document,
     /// such as a proxy's web page, for an empty one.
     pub(super) fn of(body: &str) -> Option<IsTruncated> {
         let root = xml::root(body).filter(|name| name.starts_with("List"))?;
+        // The reply to a request that names no bucket.
+        let root = Some(root).filter(|name| *name != "ListAllMyBucketsResult")?;
         let end = body.trim_end();
         let is_whole =
             end.ends_with(&format!("{root}>")) || end.ends_with("/>") && !body.contains("</");
         let says = |value: &&str| value.eq_ignore_ascii_case("true");
-        let has_marker = xml::text(body, "NextMarker").is_some_and(|it| !it.is_empty());
+        let marker = xml::text(body, "NextMarker").filter(|it| !it.is_empty());
         let flags = xml::elements(body, "IsTruncated");
-        is_whole.then(|| IsTruncated(flags.first().map_or(has_marker, says)))
+        is_whole.then(|| IsTruncated(flags.first().map_or(marker.is_some(), says), marker))
     }
 }
 
@@ -37,12 +39,14 @@ pub(super) fn options(position: Option<&str>) -> PaginatedListOptions {
 
 /// Fails with `Invalid` if the listing is incomplete and cannot be continued.
 pub(super) fn page(position: Option<&str>, reply: PaginatedListResult) -> Result<Page> {
-    let is_truncated = reply.result.extensions.get::<IsTruncated>().is_none_or(|it| it.0);
+    let IsTruncated(is_truncated, next_marker) =
+        reply.result.extensions.get().cloned().unwrap_or(IsTruncated(true, None));
     let objects = reply.result.objects.into_iter();
     let keys = Vec::from_iter(objects.map(|it| (String::from(it.location), it.size)));
     let next = match reply.page_token.filter(|token| !token.is_empty()) {
         Some(token) => Some(format!("{TOKEN}{token}")),
         None if !is_truncated => None,
+        None if keys.is_empty() => next_marker.map(|key| format!("{MARKER}{key}")),
         // A marker skips keys unless they are in order.
         None if keys.is_sorted() => keys.last().map(|(key, _)| format!("{MARKER}{key}")),
         None => None,

@@ -1,6 +1,7 @@
 //! The HTTP layer below `object_store`. It adapts requests and checks replies where providers
 //! differ.
 
+use super::container::{CredentialsService, Token};
 use super::errors::ErrorReply;
 use super::listing::IsTruncated;
 use super::xml;
@@ -34,6 +35,7 @@ pub(super) struct Connector {
     pub tls: rustls::ClientConfig,
     /// `None` for the client that fetches credentials.
     pub signer: Option<Arc<Signer>>,
+    pub token: Token,
 }
 
 impl Connector {
@@ -65,7 +67,7 @@ impl HttpConnector for Connector {
         })?;
         Ok(match self.signer.clone() {
             Some(signer) => HttpClient::new(Service { client, signer }),
-            None => HttpClient::new(client),
+            None => HttpClient::new(CredentialsService(client, self.token.clone())),
         })
     }
 }

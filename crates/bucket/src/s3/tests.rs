@@ -57,11 +57,14 @@ impl Storage {
         self.client_trusting(Vec::new()).unwrap()
     }
 
+    /// A proxy that excludes the endpoint overrides the proxies of the environment.
+    fn options(&self) -> ClientOptions {
+        client_options().with_proxy_url(&self.endpoint).with_proxy_excludes("127.0.0.1")
+    }
+
     fn client_trusting(&self, roots: tls::Certificates) -> Result<S3> {
-        // A proxy that excludes the endpoint overrides the proxies of the environment.
-        let options = client_options().with_proxy_url(&self.endpoint);
         let builder = AmazonS3Builder::new().with_endpoint(&self.endpoint).with_bucket_name("b");
-        let builder = builder.with_client_options(options.with_proxy_excludes("127.0.0.1"));
+        let builder = builder.with_client_options(self.options());
         S3::new(builder.with_access_key_id("id").with_secret_access_key(SECRET), Some(roots))
     }
 }
@@ -146,9 +149,10 @@ async fn a_refusal_is_permanent_and_has_the_reason_without_secrets() {
         (400, "RequestTimeout", Unavailable),
         (400, "BadDigest", Unavailable),
         (409, "Conflict", Unavailable),
-        (429, "Busy", Unavailable),
+        (429, "Busy", Code::Retry(Default::default())),
         (500, "Unknown", Unavailable),
-        (503, "SlowDown", Unavailable),
+        (503, "SlowDown", Code::Retry(Default::default())),
+        (503, "SlowDownRead", Unavailable),
     ] {
         let client = Storage::replying(status, &error(name)).client();
         let expected = Some(FsError::new(code, format!("{name}: it's ***")));
@@ -206,6 +210,71 @@ async fn a_truncated_listing_continues_with_a_token_or_a_marker() {
             }
         });
         assert_eq!(list_all(&storage).await.unwrap(), "abcde", "{name}");
+    }
+}
+
+#[tokio::test]
+async fn regression_empty_truncated_page_is_not_the_end() {
+    for tag in ["NextContinuationToken", "NextMarker"] {
+        let storage = Storage::start(move |head| {
+            match parameter(head, "continuation-token").or(parameter(head, "marker")) {
+                None => listing("", &format!("{TRUNCATED}<{tag}>0</{tag}>")),
+                Some(_) => {
+                    let (status, body) = listing("~", "");
+                    (status, body.replace('~', "dfs-0000000000000007/objects/x"))
+                }
+            }
+        });
+        let bucket = crate::Bucket::new("s3://b".parse().unwrap(), Arc::new(storage.client()));
+        assert_eq!(crate::descriptors::find_data(&bucket, None).await, Ok(Some(7)), "{tag}");
+    }
+}
+
+#[tokio::test]
+async fn regression_virtual_host_has_the_name_of_the_bucket() {
+    // It is the proxy of every host, so no name is resolved.
+    let storage = Storage::replying(200, EMPTY_LISTING);
+    let client = |endpoint: &str| {
+        let builder = AmazonS3Builder::new().with_endpoint(endpoint).with_access_key_id("id");
+        let builder =
+            builder.with_client_options(client_options().with_proxy_url(&storage.endpoint));
+        let builder =
+            builder.with_secret_access_key(SECRET).with_virtual_hosted_style_request(true);
+        S3::new(with_bucket(builder, "b")?, Some(Vec::new()))
+    };
+    client("http://s3.invalid/").unwrap().put("k".into(), "v".into()).await.unwrap();
+    assert!(storage.requests.lock()[0].starts_with("PUT http://b.s3.invalid/k "));
+    for endpoint in ["http://127.0.0.1", "http://s3.invalid/path"] {
+        assert!(client(endpoint).err().unwrap().message.contains("needs a host name"));
+    }
+}
+
+#[tokio::test]
+async fn regression_container_credentials_work_with_a_token_file_a_token_or_neither() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "in-file\n").unwrap();
+    for (has_file, value, expected) in
+        [(true, Some("x"), Some("in-file")), (false, Some("x"), Some("x")), (false, None, None)]
+    {
+        let credentials = r#"{"AccessKeyId": "lent", "SecretAccessKey": "s", "Token": "t",
+            "Expiration": "2999-01-01T00:00:00Z"}"#;
+        let storage = Storage::replying(200, credentials);
+        let mut builder = (AmazonS3Builder::new().with_endpoint(&storage.endpoint))
+            .with_client_options(storage.options())
+            .with_config(Key::ContainerCredentialsFullUri, format!("{}/role", storage.endpoint));
+        if has_file {
+            let path = file.path().to_str().unwrap();
+            builder = builder.with_config(Key::ContainerAuthorizationTokenFile, path);
+        }
+        check_settings(&builder, false).unwrap();
+        // Any other source of credentials would get its request here too.
+        let builder = builder.with_metadata_endpoint(&storage.endpoint).with_bucket_name("b");
+        let client = S3::with_token(builder, Some(Vec::new()), value.map(String::from)).unwrap();
+        client.put("k".into(), "v".into()).await.unwrap();
+        let requests = storage.requests.lock();
+        assert!(requests[0].starts_with("GET /role "), "{requests:?}");
+        assert_eq!(header(&requests[0], "authorization"), expected);
+        assert!(header(&requests[1], "authorization").unwrap().contains("Credential=lent/"));
     }
 }
 

@@ -35,12 +35,21 @@ const MEDIUM_MAX: u64 = 1 << 20;
 /// What a request puts on the link.
 #[derive(Clone, Copy)]
 pub(crate) enum Load {
-    /// A listing, a deletion or a header.
+    /// A deletion or a header.
     Light,
+    /// A page of a listing, which a server may need minutes to prepare.
+    Listing,
     /// A value of this size.
     Upload(u64),
     /// A value, whose size is not known in advance.
     Download,
+}
+
+impl Load {
+    /// Whether an attempt that was silent this long has timed out, and the next may take longer.
+    pub(crate) fn gets_more_time_after(self, silence: Duration) -> bool {
+        matches!(self, Load::Listing) && silence::GROWING_LISTING_TIMEOUTS.contains(&silence)
+    }
 }
 
 /// Why an attempt failed.
@@ -128,12 +137,16 @@ impl Link {
         let (progress, _registration) =
             Progress::begin(&self.activity, self.rate_limit.lock().clone());
         let backoff = *self.backoff.lock();
-        let mut silence = Silence::new(backoff);
+        let is_listing = matches!(load, Load::Listing);
+        let mut silence = Silence::new(backoff, is_listing);
         let result = tokio::select! {
             biased;
             result = progress.scope(async { send().await }) => result,
             is_outage = watch(&progress, &mut silence, probe) => {
-                self.backoff.lock().raise(backoff, progress.sent_bytes(), is_outage);
+                match is_listing && !is_outage {
+                    true => self.backoff.lock().raise_for_listings(backoff),
+                    false => self.backoff.lock().raise(backoff, progress.sent_bytes(), is_outage),
+                }
                 if is_outage {
                     self.outage.notify_waiters();
                 }
@@ -152,7 +165,7 @@ impl Link {
 
     async fn admit(&self, load: Load) -> Option<Slot> {
         match load {
-            Load::Light => None,
+            Load::Light | Load::Listing => None,
             Load::Upload(bytes @ ..=SMALL_MAX) => self.up.window.transfer().try_slot(bytes),
             Load::Upload(bytes) => Some(self.up.slot(bytes).await),
             Load::Download => {

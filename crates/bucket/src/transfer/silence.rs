@@ -12,6 +12,11 @@ pub(super) const TICK: Duration = Duration::from_secs(1);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 /// The server may be silent this many times as long during an upload, which delays all requests.
 const UPLOAD_FACTOR: u32 = 3;
+/// A listing may take this long while the server answers other requests.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+const LISTING_DOUBLINGS_MAX: u32 = 4;
+pub(super) const GROWING_LISTING_TIMEOUTS: std::ops::Range<Duration> =
+    LISTING_TIMEOUT..LISTING_TIMEOUT.saturating_mul(1 << LISTING_DOUBLINGS_MAX);
 /// The interval of probes while the server is silent.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The bytes per tick that all uploads together are assumed to deliver: 128 kbit/s.
@@ -28,6 +33,8 @@ pub(super) struct Backoff {
     doublings: u32,
     /// Of the assumed rate, after an upload was overdue.
     halvings: u32,
+    /// Of the time for a listing. They stay, because the listings of other prefixes are quick.
+    listing_doublings: u32,
     /// The most bytes that one of those requests had sent.
     sent: u64,
 }
@@ -41,6 +48,12 @@ impl Backoff {
             self.halvings = self.halvings.max(HALVINGS_MAX.min(earlier.halvings + 1));
         }
         self.sent = self.sent.max(sent);
+    }
+
+    /// Notes that a listing has timed out while the server answered other requests.
+    pub(super) fn raise_for_listings(&mut self, earlier: Backoff) {
+        let doublings = LISTING_DOUBLINGS_MAX.min(earlier.listing_doublings + 1);
+        self.listing_doublings = self.listing_doublings.max(doublings);
     }
 
     /// Notes a success. That of a much smaller request says nothing about the one that timed out.
@@ -89,6 +102,7 @@ pub(super) enum Verdict {
 #[derive(Default)]
 pub(super) struct Silence {
     backoff: Backoff,
+    is_listing: bool,
     last: Sample,
     /// Bytes that were sent and may still be on their way.
     buffered: u64,
@@ -100,8 +114,8 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    pub(super) fn new(backoff: Backoff) -> Silence {
-        Silence { backoff, ..Silence::default() }
+    pub(super) fn new(backoff: Backoff, is_listing: bool) -> Silence {
+        Silence { backoff, is_listing, ..Silence::default() }
     }
 
     pub(super) fn current(&self) -> Duration {
@@ -125,7 +139,8 @@ impl Silence {
         self.longest = self.longest.max(self.request);
         let timeout = self.backoff.timeout();
         let is_outage = self.server >= timeout * if self.buffered > 0 { UPLOAD_FACTOR } else { 1 };
-        if is_outage || self.overdue >= timeout {
+        let listing_timeout = LISTING_TIMEOUT * (1 << self.backoff.listing_doublings);
+        if is_outage || self.overdue >= if self.is_listing { listing_timeout } else { timeout } {
             return Verdict::TimedOut { is_outage };
         }
         let is_due = self.server.as_secs().is_multiple_of(PROBE_INTERVAL.as_secs());

@@ -29,6 +29,8 @@ struct Relay {
     failing: Mutex<Option<(&'static str, Code)>>,
     /// Larger uploads are refused.
     quota: Mutex<Option<usize>>,
+    /// The time that each page of a listing takes.
+    listing: Duration,
     /// The transfers in flight, and their maximum.
     running: Mutex<(usize, usize)>,
 }
@@ -46,6 +48,7 @@ impl Relay {
             hanging,
             failing,
             quota,
+            listing: Duration::ZERO,
             running,
         }
     }
@@ -107,7 +110,11 @@ impl Backend for Relay {
     }
 
     fn list(&self, prefix: String, token: Option<String>) -> BoxFuture<'_, Result<Page>> {
-        self.memory.list(prefix, token)
+        Box::pin(async move {
+            // The server's work, on the paused clock.
+            sleep(self.listing).await;
+            self.memory.list(prefix, token).await
+        })
     }
 
     fn delete(&self, keys: Vec<String>) -> BoxFuture<'_, Result<()>> {
@@ -212,6 +219,24 @@ async fn value_is_unreadable_only_while_others_can_be_read() {
         assert_eq!(bucket.traffic().failure, None);
         *relay.failing.lock() = None;
         assert!(bucket.get(&key(0), None).await.is_ok());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_throttled_value_is_never_unreadable() {
+    let (relay, bucket) = Relay::new(100 * MBIT).connect().await;
+    put_all(&bucket, 2, 10).await;
+    *relay.failing.lock() = Some(("objects/0", Code::Retry(Duration::ZERO)));
+    let error = bucket.get(&key(0), None).await.unwrap_err();
+    assert!(error.code == Code::Unavailable && !is_damaged(&error), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_slow_listing_succeeds_also_as_the_first_request() {
+    for (seconds, succeeds) in [(40, true), (900, true), (1000, false)] {
+        let relay = Relay { listing: Duration::from_secs(seconds), ..Relay::new(100 * MBIT) };
+        let bucket = Bucket::new("s3://b".parse().unwrap(), Arc::new(relay));
+        assert_eq!(bucket.list("", None).await.is_ok(), succeeds, "a page of {seconds} s");
     }
 }
 
