@@ -1,15 +1,11 @@
-//! Encodes entries as an uncompressed ZIP stream, into a buffer that the caller drains.
+//! Turns files and directories into the entries of an archive, and lists those that it leaves out.
 
+use super::zip::{Entry, ZipStream};
 use bytes::Bytes;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
-use jiff::tz::Offset;
 use std::collections::HashSet;
-use std::io::{self, Write};
-use std::sync::{Arc, Mutex, MutexGuard};
-use zip::write::{FullFileOptions, StreamWriter};
-use zip::{CompressionMethod, DateTime, ZipWriter};
 
 /// The entries of one archive. The format ends with an index of them, which is kept in memory.
 const ENTRIES_MAX: usize = 250_000;
@@ -20,30 +16,15 @@ const NAME_BYTES_MAX: usize = 65_000;
 /// The last entry, which lists what was left out.
 const SKIPPED: &str = "dfs-skipped.txt";
 
-/// The output that has not been taken yet. It is shared because `ZipWriter` owns its writer.
-#[derive(Clone, Default)]
-struct Buffer(Arc<Mutex<Vec<u8>>>);
-
-impl Buffer {
-    fn lock(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.0.lock().expect("no panic under this lock")
-    }
-}
-
-impl Write for Buffer {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.lock().write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
+/// The bits of a mode for each type of file.
+const FILE: u32 = 0o100_000;
+const DIRECTORY: u32 = 0o040_000;
+const SYMLINK: u32 = 0o120_000;
 
 /// One archive. Only [`finish`](Encoder::finish) returns the index that makes it valid.
+#[derive(Default)]
 pub struct Encoder {
-    zip: Box<ZipWriter<StreamWriter<Buffer>>>,
-    buffer: Buffer,
+    zip: Box<ZipStream>,
     names: HashSet<String>,
     skipped: String,
     entries: usize,
@@ -51,14 +32,6 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// An empty archive.
-    pub fn new() -> Encoder {
-        let buffer = Buffer::default();
-        let zip = Box::new(ZipWriter::new_stream(buffer.clone()));
-        let (names, skipped) = Default::default();
-        Encoder { zip, buffer, names, skipped, entries: 0, path_bytes: 0 }
-    }
-
     /// Starts an entry. Returns false if it is skipped, because ZIP cannot represent it.
     pub fn start(&mut self, path: &[u8], attr: &Attr) -> Result<bool> {
         let name = escape(path);
@@ -68,16 +41,21 @@ impl Encoder {
         if name.len() > NAME_BYTES_MAX {
             return self.skip(path, "the path is too long for ZIP").map(|()| false);
         }
-        let options = options(attr.mode, attr.mtime)?;
-        let started = match attr.kind {
-            Kind::File => {
-                self.zip.start_file(&name, options.large_file(attr.size >= u32::MAX.into()))
-            }
-            Kind::Directory => self.zip.add_directory(&name, options),
-            Kind::Symlink => self.zip.add_symlink(&name, escape(&attr.link_target), options),
+        let target = escape(&attr.link_target);
+        let (suffix, kind, size) = match attr.kind {
+            Kind::File => ("", FILE, attr.size),
+            Kind::Directory => ("/", DIRECTORY, 0),
+            Kind::Symlink => ("", SYMLINK, target.len() as u64),
             _ => return self.skip(path, "a special file").map(|()| false),
         };
-        started.map_err(failed)?;
+        let mode = kind | attr.mode & 0o777;
+        check(self.zip.start(Entry {
+            name: name.clone() + suffix,
+            mode,
+            mtime: attr.mtime,
+            size,
+        }))?;
+        self.write(target.as_bytes())?;
         self.count(&name)?;
         self.names.insert(name);
         Ok(true)
@@ -85,7 +63,7 @@ impl Encoder {
 
     /// Appends data to the current file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.zip.write_all(bytes).map_err(failed)
+        check(self.zip.write(bytes))
     }
 
     /// Lists a path in the last entry.
@@ -97,8 +75,7 @@ impl Encoder {
 
     /// Takes the output if it has at least `min_bytes`.
     pub fn take(&mut self, min_bytes: usize) -> Option<Bytes> {
-        let mut buffer = self.buffer.lock();
-        (buffer.len() >= min_bytes).then(|| std::mem::take(&mut *buffer).into())
+        self.zip.take(min_bytes).map(Bytes::from)
     }
 
     /// Completes the archive and returns the rest of the output.
@@ -108,11 +85,11 @@ impl Encoder {
             while self.names.contains(&name) {
                 name.insert(0, '_');
             }
-            self.zip.start_file(name, options(0o644, now)?).map_err(failed)?;
-            self.zip.write_all(self.skipped.as_bytes()).map_err(failed)?;
+            let size = self.skipped.len() as u64;
+            check(self.zip.start(Entry { name, mode: FILE | 0o644, mtime: now, size }))?;
+            check(self.zip.write(self.skipped.as_bytes()))?;
         }
-        self.zip.finish().map_err(failed)?;
-        Ok(std::mem::take(&mut *self.buffer.lock()).into())
+        self.zip.finish().map(Bytes::from).ok_or_else(wrong_size)
     }
 
     fn count(&mut self, path: &str) -> Result<()> {
@@ -128,26 +105,12 @@ impl Encoder {
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> FsError {
-    FsError::new(Code::Io, format!("cannot write the archive: {error}"))
+fn wrong_size() -> FsError {
+    FsError::new(Code::Io, "cannot write the archive: a file does not have its announced size")
 }
 
-/// The time is stored twice: the standard field has neither a time zone nor odd seconds.
-fn options(mode: u32, mtime: Timestamp) -> Result<FullFileOptions<'static, 'static>> {
-    let options = FullFileOptions::default()
-        .compression_method(CompressionMethod::Stored)
-        .unix_permissions(mode)
-        .last_modified_time(dos_time(mtime).unwrap_or_default());
-    let Ok(seconds) = u32::try_from(mtime.seconds) else { return Ok(options) };
-    options.with_extended_timestamp(Some(seconds), None, None).map_err(failed)
-}
-
-/// `None` outside the years 1980 to 2107.
-fn dos_time(time: Timestamp) -> Option<DateTime> {
-    let utc = Offset::UTC.to_datetime(jiff::Timestamp::from_second(time.seconds).ok()?);
-    let [month, day, hour, minute, second] =
-        [utc.month(), utc.day(), utc.hour(), utc.minute(), utc.second()].map(|n| n as u8);
-    DateTime::from_date_and_time(utc.year().try_into().ok()?, month, day, hour, minute, second).ok()
+fn check(has_size: bool) -> Result<()> {
+    has_size.then_some(()).ok_or_else(wrong_size)
 }
 
 /// Percent-encodes bytes that are not UTF-8, and backslashes, which Windows reads as separators.
@@ -167,7 +130,7 @@ fn extreme_names_and_times_do_not_panic() {
         for (seconds, len) in times.into_iter().zip([1, 21_666, 21_667, 65_535, 65_536, 2, 3]) {
             let mtime = Timestamp { seconds, nanos: 0 };
             let attr = Attr { mtime, ..dfs_core::new_inode::blank(dfs_core::Ino(2), kind, mtime) };
-            let mut encoder = Encoder::new();
+            let mut encoder = Encoder::default();
             let started = encoder.start(&vec![0xff; len], &attr);
             assert_eq!(started, Ok(len < 21_667), "{kind:?} {len}");
             encoder.finish(mtime).unwrap();

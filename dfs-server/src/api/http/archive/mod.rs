@@ -5,6 +5,7 @@
 
 mod encoder;
 mod selections;
+mod zip;
 
 pub use selections::{Selections, select};
 
@@ -91,7 +92,7 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
     ];
     let (chunks, body) = mpsc::channel(QUEUE);
     let mut stopped = http.stopped.clone();
-    let archive = Archive { http, dir, encoder: Encoder::new(), chunks: chunks.clone() };
+    let archive = Archive { http, dir, encoder: Encoder::default(), chunks: chunks.clone() };
     // The task ends with the archive, the connection or the server.
     dfs_threads::spawn(async move {
         let written = tokio::select! {
