@@ -9,6 +9,7 @@ mod replay;
 mod script;
 
 pub(crate) use known::KnownNames;
+pub(crate) use replay::check_support;
 pub(crate) use script::{Answer, Script, is_stand_in};
 
 use dfs_client::handover::Kind;

@@ -86,6 +86,11 @@ fn open_below(dir: &OwnedFd, path: impl rustix::path::Arg) -> Result<OwnedFd> {
     fs::openat2(dir, path, PATH_ONLY, Mode::empty(), resolve)
 }
 
+/// Fails if the kernel, or a filter of system calls, does not allow `openat2`.
+pub(crate) fn check_support() -> Result<()> {
+    open_below(&fs::open("/", PATH_ONLY, Mode::empty())?, ".").map(drop)
+}
+
 /// Raises `IN_ATTRIB` with `UTIME_NOW`, and `IN_MODIFY` with `UTIME_OMIT`.
 fn touch(file: &OwnedFd, access_time: fs::Nsecs) -> Result<()> {
     let time = |tv_nsec| fs::Timespec { tv_sec: 0, tv_nsec };

@@ -23,6 +23,11 @@ impl Plan {
                 "option 'events' needs a writable mount; a read-only bind mount of it gets them too",
             ));
         }
+        if let Some(Err(errno)) = args.options.events.then(crate::events::check_support) {
+            return Err(Failure::mount(format!(
+                "option 'events' needs the system call openat2 of Linux 5.6, which fails: {errno}"
+            )));
+        }
         personal::person(&args)?;
         let mountpoint = mounting::prepare(&args.mountpoint)?;
         match mounting::refuse_twice(&args.source, &mountpoint) {

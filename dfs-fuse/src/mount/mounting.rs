@@ -20,6 +20,8 @@ deprecated_names!(mounting);
 const THREADS_MAX: usize = 4;
 /// Minimum number of request threads, because one may wait for the disk.
 const THREADS_MIN: usize = 2;
+/// Ubuntu has this from 25.04 on.
+const APPARMOR_PROFILE: &str = "/etc/apparmor.d/fusermount3";
 /// Maximum number of stacked dead mounts that are removed from a mount point.
 const DEAD_MAX: usize = 8;
 /// Bytes the kernel reads ahead, in KiB: the size of the largest request.
@@ -121,10 +123,18 @@ pub fn refuse_twice(wanted: &Source, mountpoint: &Path) -> Result<()> {
 
 /// Why a mount failed and what to do about it, in one line.
 pub fn explain(error: &std::io::Error) -> String {
+    explain_with(error, Path::new(APPARMOR_PROFILE).exists())
+}
+
+fn explain_with(error: &std::io::Error, has_apparmor_profile: bool) -> String {
     let text = error.to_string();
     // fusermount3 may print warnings first, such as a missing /etc/mtab; the error comes last.
     let why = text.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
     let hint = match error.kind() {
+        _ if has_apparmor_profile && why.starts_with("fusermount3: mount failed") => {
+            " (AppArmor lets fusermount3 mount only in some directories, such as your home: choose \
+             one, or add a rule to /etc/apparmor.d/local/fusermount3)"
+        }
         _ if why.starts_with("fusermount3:") && !why.contains("/dev/fuse") => "",
         std::io::ErrorKind::NotFound => {
             " (is the kernel module fuse loaded, and fusermount3 installed?)"
@@ -306,6 +316,11 @@ mod tests {
         let error = Error::new(ErrorKind::PermissionDenied, stderr);
         assert_eq!(explain(&error), "fusermount3: option not allowed");
         assert!(explain(&Error::from_raw_os_error(2)).ends_with("fusermount3 installed?)"));
+        let denied = Error::other("fusermount3: mount failed: Permission denied\n");
+        assert_eq!(
+            [true, false].map(|it| explain_with(&denied, it).contains("AppArmor")),
+            [true, false]
+        );
     }
 
     #[test]

@@ -23,6 +23,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
+const NAMESPACES_HINT: &str = "run it as root, or allow user namespaces: a container may deny them, \
+    and so may the settings user.max_user_namespaces, kernel.unprivileged_userns_clone (Debian) and \
+    kernel.apparmor_restrict_unprivileged_userns (Ubuntu)";
+
 /// The directory and the command of an overlay.
 #[derive(Clone, Debug, Args)]
 pub struct View {
@@ -113,6 +117,13 @@ impl View {
     /// Mounts the overlay and executes the command. Returns only on failure.
     pub fn enter(&self) -> Result<()> {
         let here = mounts::current_dir();
+        let is_root = local::is_root();
+        enter_namespaces().map_err(|error| match is_root {
+            true => Failure::of_system("cannot create a mount namespace for the command", &error)
+                .hint("in a container, that needs the capability CAP_SYS_ADMIN"),
+            false => Failure::of_system("cannot use a user namespace for the command", &error)
+                .hint(NAMESPACES_HINT),
+        })?;
         self.show().map_err(|error| {
             Failure::of_system("cannot mount an overlay for the command", &error)
                 .hint("TMPDIR must be a directory of a local file system")
@@ -125,20 +136,10 @@ impl View {
     }
 
     fn show(&self) -> io::Result<()> {
-        let (user, group) = (local::user(), local::group());
         let mut options = layers(&self.at, &self.layer_dir);
-        if local::is_root() {
-            unshare(CloneFlags::CLONE_NEWNS)?;
-        } else {
-            // An unprivileged user can mount only inside a user namespace.
-            unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
-            std::fs::write("/proc/self/setgroups", "deny")?;
-            std::fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
-            std::fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+        if !local::is_root() {
             options.push(",userxattr");
         }
-        let (nothing, all) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
-        mount(nothing, "/", nothing, all, nothing)?;
         if self.at != self.mount {
             // A change beside the overlay would take effect even if the transaction failed.
             remount_read_only(&self.mount)?;
@@ -159,6 +160,22 @@ impl View {
         }
         Ok(())
     }
+}
+
+/// Gives this process a mount namespace whose changes no other process sees.
+fn enter_namespaces() -> io::Result<()> {
+    let (user, group) = (local::user(), local::group());
+    if local::is_root() {
+        unshare(CloneFlags::CLONE_NEWNS)?;
+    } else {
+        // An unprivileged user can mount only inside a user namespace.
+        unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
+        std::fs::write("/proc/self/setgroups", "deny")?;
+        std::fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
+        std::fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+    }
+    let (nothing, all) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
+    Ok(mount(nothing, "/", nothing, all, nothing)?)
 }
 
 /// Makes a mount read-only in this mount namespace only.
