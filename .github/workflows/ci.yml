@@ -20,13 +20,13 @@ jobs:
       # that is not on overlayfs.
       options: --privileged --init --volume /var/tmp
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # Some suites build earlier releases.
           fetch-depth: 0
           persist-credentials: false
       # scripts/test installs SeaweedFS and cargo-deny with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
