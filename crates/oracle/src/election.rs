@@ -1,9 +1,10 @@
 //! The session of a name server: the election, and the values that the next leader needs.
 
-use crate::session::{chroot, connect, failed, request, split};
+use crate::session::{LEADER_SILENCE, chroot, connect, failed, request, split};
 use crate::settings::{Access, Settings};
 use crate::{LEADER, MINVER, STANDBY, acl, service_of};
 use dfs_core::Result;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteError};
 
@@ -11,10 +12,18 @@ use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteError};
 /// a failure the caller connects again and stands for election again.
 pub struct ZooKeeper {
     client: Client,
-    /// The ACL of the nodes that this session creates.
-    acl: Vec<Acl>,
+    /// Whether a password is configured.
+    has_password: bool,
+    passwords: Mutex<Passwords>,
     /// The same session above the base path, and that path.
     root: (Client, String),
+}
+
+struct Passwords {
+    /// The `USER:PASSWORD` that is configured, or else all derived ones.
+    auths: Vec<String>,
+    /// The ACL of the nodes that this session creates.
+    acl: Vec<Acl>,
 }
 
 impl ZooKeeper {
@@ -22,12 +31,41 @@ impl ZooKeeper {
     pub async fn connect(cluster: &str) -> Result<ZooKeeper> {
         let (hosts, path) = split(cluster);
         let settings = Settings::from_environment(Access::Write)?;
-        let auth = settings.auth.clone();
-        let root = Box::pin(connect(hosts, settings)).await?;
+        let auths = Vec::from_iter(settings.auth.clone());
+        let root = Box::pin(connect(hosts, settings, LEADER_SILENCE)).await?;
         // Rejects an invalid path before anything is created.
         let client = chroot(root.clone(), &path)?;
-        let acl = acl::prepare(&root, &path, auth.as_deref()).await?;
-        Ok(ZooKeeper { client, acl, root: (root, path) })
+        let (acl, has_password) = (acl::prepare(&root, &path, &auths).await?, !auths.is_empty());
+        let passwords = Mutex::new(Passwords { auths, acl });
+        Ok(ZooKeeper { client, has_password, passwords, root: (root, path) })
+    }
+
+    /// Adds a password that follows from a secret of all name servers. New nodes are then writable
+    /// with any such password, and only so, unless another one or an ACL is configured.
+    pub async fn authenticate(&self, secret: &[u8]) -> Result<()> {
+        let ((root, path), derived) = (&self.root, acl::derived_auth(secret));
+        request("authenticate", root.auth("digest", derived.as_bytes())).await?;
+        let mut auths = self.passwords().auths.clone();
+        if !self.has_password && !auths.contains(&derived) {
+            auths.push(derived);
+        }
+        let acl = acl::prepare(root, path, &auths).await?;
+        *self.passwords() = Passwords { auths, acl };
+        Ok(())
+    }
+
+    /// Gives the nodes with a default ACL that of new ones. Only the leader may call this: a standby
+    /// must not lock out a leader that has no password yet.
+    pub async fn restrict(&self) -> Result<()> {
+        acl::restrict(&self.root.0, &self.root.1, &self.acl()).await
+    }
+
+    fn passwords(&self) -> MutexGuard<'_, Passwords> {
+        self.passwords.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn acl(&self) -> Vec<Acl> {
+        self.passwords().acl.clone()
     }
 
     /// Waits until no other name server leads, then announces `service` as the leader. `waits` is
@@ -36,8 +74,7 @@ impl ZooKeeper {
         let data = format!("{service}\n{machine}\n");
         loop {
             match self.create_leader(data.as_bytes()).await {
-                // Only now: a standby must not lock out a leader that has no password yet.
-                Ok(()) => return acl::restrict(&self.root.0, &self.root.1, &self.acl).await,
+                Ok(()) => return self.restrict().await,
                 Err(Error::NodeExists) => {}
                 Err(error) => return Err(failed("become the leader", &error)),
             }
@@ -54,7 +91,8 @@ impl ZooKeeper {
 
     /// Creates `/leader`, and `/minver` in the same transaction if it is missing.
     async fn create_leader(&self, data: &[u8]) -> std::result::Result<(), Error> {
-        let options = |mode: CreateMode| mode.with_acls(Acls::new(&self.acl));
+        let acl = self.acl();
+        let options = |mode: CreateMode| mode.with_acls(Acls::new(&acl));
         let mut nodes = self.client.new_multi_writer();
         nodes.add_create(LEADER, data, &options(CreateMode::Ephemeral))?;
         nodes.add_create(MINVER, b"0", &options(CreateMode::Persistent))?;
@@ -104,7 +142,8 @@ impl ZooKeeper {
         if self.standby_session().await?.is_some() {
             return Ok(());
         }
-        let mode = CreateMode::Ephemeral.with_acls(Acls::new(&self.acl));
+        let acl = self.acl();
+        let mode = CreateMode::Ephemeral.with_acls(Acls::new(&acl));
         request("announce a standby", self.client.create(STANDBY, b"", &mode)).await.map(drop)
     }
 
@@ -146,7 +185,8 @@ impl ZooKeeper {
         if request(&attempt, self.client.set_data(&path, data, None)).await?.is_some() {
             return Ok(());
         }
-        let mode = CreateMode::Persistent.with_acls(Acls::new(&self.acl));
+        let acl = self.acl();
+        let mode = CreateMode::Persistent.with_acls(Acls::new(&acl));
         let created = request(&attempt, self.client.create(&path, data, &mode)).await?;
         created.map(drop).ok_or_else(|| failed(&attempt, &Error::NoNode))
     }

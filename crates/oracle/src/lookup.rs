@@ -1,6 +1,6 @@
 //! Finding the leader, for file stores and clients. This needs read access only.
 
-use crate::session::{chroot, connect, request, split};
+use crate::session::{READER_SILENCE, chroot, connect, request, split};
 use crate::settings::{Access, Settings};
 use crate::{LEADER, service_of};
 use dfs_core::{Code, FsError, Result};
@@ -39,7 +39,7 @@ impl LeaderLookup {
         }
         let (hosts, path) = split(&self.cluster);
         let settings = Settings::from_environment(Access::Read)?;
-        chroot(Box::pin(connect(hosts, settings)).await?, &path)
+        chroot(Box::pin(connect(hosts, settings, READER_SILENCE)).await?, &path)
     }
 
     pub(crate) fn keep_session(&self, client: Client) {

@@ -8,6 +8,11 @@ use zookeeper_client::{Client, Error};
 
 /// The requested session timeout: ZooKeeper ends the session of a leader that is silent so long.
 pub const SESSION: Duration = Duration::from_secs(4);
+/// A name server leaves a silent server after this time. The next one is chosen at random and may be
+/// the same, and two such waits must fit into the lease of the leadership.
+pub(crate) const LEADER_SILENCE: Duration = Duration::from_millis(600);
+/// The same for a session that only reads, and that should not wake up often.
+pub(crate) const READER_SILENCE: Duration = Duration::from_millis(1600);
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for opening a session.
@@ -17,7 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn failed(attempt: &str, error: &Error) -> FsError {
     let hint = match error {
         Error::NoAuth | Error::AuthFailed => {
-            "; check DFS_ZOOKEEPER_AUTH or the file 'auth' of the ZooKeeper settings"
+            "; check DFS_ZOOKEEPER_AUTH or the file 'auth' of the ZooKeeper settings. If a file \
+             system with another CA has used the path, choose another one"
         }
         _ => "",
     };
@@ -31,8 +37,12 @@ pub(crate) fn split(cluster: &str) -> (&str, String) {
 }
 
 /// Opens a session. It creates no node.
-pub(crate) async fn connect(hosts: &str, settings: Settings) -> Result<Client> {
+pub(crate) async fn connect(hosts: &str, settings: Settings, silence: Duration) -> Result<Client> {
     let mut connector = Client::connector().with_session_timeout(SESSION);
+    // With a single server, leaving it gains nothing.
+    if hosts.contains(',') {
+        connector = connector.with_connection_timeout(silence);
+    }
     if let Some(auth) = &settings.auth {
         connector = connector.with_auth("digest", auth.as_bytes());
     }

@@ -81,3 +81,33 @@ async fn regression_clients_create_nothing_and_nodes_get_the_acl_of_the_base_pat
     }
     assert_eq!(lookup.leader().await.unwrap().as_deref(), Some("a:1"));
 }
+
+#[tokio::test]
+#[ignore = "requires ZooKeeper"]
+async fn regression_only_name_servers_with_the_secret_change_a_protected_path() {
+    let server = zookeeper::Server::start();
+    let cluster = format!("{}/dfs", server.address);
+    let connect = async || ZooKeeper::connect(&cluster).await.unwrap();
+    let (leader, standby, other) = (connect().await, connect().await, connect().await);
+    leader.lead("a:1", "one", |_| ()).await.unwrap();
+    standby.authenticate(b"key").await.unwrap();
+    leader.set_value("maxver", "1").await.expect("a standby does not lock out the leader");
+    leader.authenticate(b"key").await.unwrap();
+    leader.restrict().await.unwrap();
+    // Either secret is enough.
+    leader.authenticate(b"second key").await.unwrap();
+    leader.restrict().await.unwrap();
+
+    let anyone = Client::connect(&server.address).await.unwrap();
+    let denied = Err(zookeeper_client::Error::NoAuth);
+    assert_eq!(anyone.delete("/dfs/leader", None).await, denied);
+    assert_eq!(anyone.set_data("/dfs/maxver", b"0", None).await.map(drop), denied);
+    assert_eq!(leader_of(&cluster).await.unwrap(), "a:1");
+    other.authenticate(b"other key").await.unwrap();
+    assert!(other.set_value("maxver", "0").await.is_err());
+    other.authenticate(b"second key").await.unwrap();
+    other.set_value("maxver", "1").await.unwrap();
+    drop(leader);
+    timeout(Duration::from_secs(30), standby.lead("b:1", "two", |_| ())).await.unwrap().unwrap();
+    standby.set_value("maxver", "2").await.unwrap();
+}
