@@ -24,6 +24,8 @@ use tokio::runtime::Builder;
 const FORMER: &str = "former-security";
 /// The bytes of a store's address in its member name.
 const ADDRESS_MAX: usize = 48;
+/// The most members that stores with one address can be.
+const NAMES_MAX: usize = 1000;
 
 fn has_key(directory: &Path) -> bool {
     directory.join(authority::KEY).exists()
@@ -160,15 +162,18 @@ async fn connect(
 
 /// A member name for a store. An interrupted conversion may have taken the first choice.
 fn unused_name(members: &Members, address: &str) -> String {
+    let is_taken =
+        |name: &String| members.get(name).is_ok_and(|it| !(it.is_invited() && it.rights.store));
+    store_names(address).find(|name| !is_taken(name)).unwrap_or_default()
+}
+
+/// The member names for the store with this address, the best first.
+pub(super) fn store_names(address: &str) -> impl Iterator<Item = String> {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     let first =
         format!("store-{}", String::from_iter(address.chars().map(plain).take(ADDRESS_MAX)));
-    let (mut name, mut count) = (first.clone(), 1);
-    while members.get(&name).is_ok_and(|it| !(it.is_invited() && it.rights.store)) {
-        count += 1;
-        name = format!("{first}.{count}");
-    }
-    name
+    (1..=NAMES_MAX)
+        .map(move |count| if count == 1 { first.clone() } else { format!("{first}.{count}") })
 }
 
 #[cfg(test)]

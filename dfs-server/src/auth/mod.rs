@@ -24,6 +24,7 @@ pub(crate) mod failover;
 mod host_users;
 mod issuing;
 mod local;
+pub(crate) mod local_store;
 pub mod machine;
 mod member_watch;
 mod members;

@@ -2,9 +2,12 @@
 
 use super::advertise::address;
 use crate::app::cli::{Options, Role};
-use crate::auth::{conversion, enrollment};
+use crate::auth::{Authentication, conversion, enrollment, local_store};
+use crate::storage::datadir;
 use anyhow::Result;
 use dfs_core::FsError;
+use dfs_tls::Invitation;
+use std::path::Path;
 use std::time::Duration;
 
 /// The delay between attempts to join a cluster.
@@ -30,14 +33,24 @@ pub fn joined(options: &Options) -> Result<Options> {
             let (oracle, address) = (cluster.oracle.as_deref(), address(&options));
             when_reachable(|| {
                 let invitation = conversion::invite_itself(data, oracle, &cluster.names, &address)?;
-                enrollment::join(data, &invitation)
+                join(data, &invitation)
+            })?;
+        } else if let [server] = &cluster.names[..]
+            && cluster.role == Role::Store
+            && options.authentication == Authentication::Default
+            && !datadir::is_secured(data)?
+            && !conversion::has_had_store(data)
+        {
+            when_reachable(|| {
+                let invitation = local_store::invitation(server, &address(&options))?;
+                invitation.map(|invitation| join(data, &invitation)).transpose()
             })?;
         }
         return Ok(options);
     };
     let joined = match enrollment::joined(data, invitation).filter(|_| !converts) {
         Some(joined) => joined,
-        None => when_reachable(|| enrollment::join(data, invitation))?,
+        None => when_reachable(|| join(data, invitation))?,
     };
     let (cluster, role) =
         (&mut options.cluster, if joined.is_name_server { Role::Name } else { Role::Store });
@@ -60,17 +73,18 @@ pub fn joined(options: &Options) -> Result<Options> {
     Ok(options)
 }
 
+fn join(data: &Path, invitation: &Invitation) -> dfs_core::Result<enrollment::Joined> {
+    let (joined, name) = enrollment::join(data, invitation)?;
+    tracing::info!(name, "joined the cluster");
+    Ok(joined)
+}
+
 /// Repeats `join` while the cluster is unavailable, and logs each new cause.
-fn when_reachable(
-    join: impl Fn() -> dfs_core::Result<(enrollment::Joined, String)>,
-) -> Result<enrollment::Joined> {
+fn when_reachable<T>(join: impl Fn() -> dfs_core::Result<T>) -> Result<T> {
     let mut last = None;
     loop {
         match join() {
-            Ok((joined, name)) => {
-                tracing::info!(name, "joined the cluster");
-                return Ok(joined);
-            }
+            Ok(joined) => return Ok(joined),
             Err(FsError { code, message }) if code.is_repeated() => {
                 if last.as_ref() != Some(&message) {
                     tracing::warn!(cause = message, "waiting to join the cluster");
