@@ -35,6 +35,24 @@ const PROBES_MAX: usize = 600;
 /// A store's address, and the route to it.
 pub type Destination = (String, Route);
 
+/// A store that may get a replica.
+#[derive(Clone)]
+pub struct Candidate {
+    /// Its address.
+    pub address: String,
+    /// Its failure domain.
+    pub domain: String,
+    /// The route to it.
+    pub route: Route,
+}
+
+/// Removes the first store of `left` whose failure domain is not in `used`, or else the first one.
+fn take_next<'a>(left: &mut Vec<&'a Candidate>, used: &[&Candidate]) -> Option<&'a Candidate> {
+    let is_apart = |store: &&Candidate| used.iter().all(|other| other.domain != store.domain);
+    let index = left.iter().position(is_apart).unwrap_or(0);
+    (!left.is_empty()).then(|| left.remove(index))
+}
+
 /// How many replicas a write must create.
 #[derive(Clone, Copy, Debug)]
 pub struct Quorum {
@@ -125,33 +143,41 @@ impl Replicator {
         });
     }
 
-    /// Writes an object to the first of `stores` that work. Fails with `Unavailable` if too few do,
-    /// or with an error that other stores would give too.
+    /// The stores to try. Those that have failed are left out if enough others remain.
+    fn usable<'a>(&self, stores: &'a [Candidate], quorum: Quorum) -> Vec<&'a Candidate> {
+        let (working, avoided): (Vec<_>, Vec<_>) =
+            stores.iter().partition(|store| !self.is_avoided(&store.address));
+        if working.len() >= quorum.least { working } else { [working, avoided].concat() }
+    }
+
+    /// Writes an object to the first of `stores` that work, in as many failure domains as possible.
+    /// Fails with `Unavailable` if too few work, or with an error that other stores would give too.
     pub async fn write(
         &self,
-        stores: Vec<Destination>,
+        stores: &[Candidate],
         quorum: Quorum,
         header: ObjectHeader,
         bytes: Bytes,
     ) -> Result<()> {
-        let (working, avoided): (Vec<_>, Vec<_>) =
-            stores.into_iter().partition(|(store, _)| !self.is_avoided(store));
-        let stores =
-            if working.len() >= quorum.least { working } else { [working, avoided].concat() };
-        let chain = &stores[..stores.len().min(quorum.wanted)];
+        let (mut left, mut chain) = (self.usable(stores, quorum), Vec::new());
+        while chain.len() < quorum.wanted
+            && let Some(store) = take_next(&mut left, &chain)
+        {
+            chain.push(store);
+        }
         let is_direct = self.state().direct_until.is_some_and(|until| Instant::now() < until);
         if is_direct || chain.len() < quorum.least.max(2) {
-            return Box::pin(self.write_each(&stores, quorum, &header, &bytes)).await;
+            return Box::pin(self.write_each(stores, quorum, &header, &bytes)).await;
         }
-        match Box::pin(write_chain(chain, header.clone(), bytes.clone())).await {
+        match Box::pin(write_chain(&chain, header.clone(), bytes.clone())).await {
             Err(error) if is_fault_of_store(&error) => {}
             // A store may also be refused by the next one, for example because it was revoked.
             Err(error) if error.code.is_repeated() || error.code == Code::NotPermitted => {}
             done => return done,
         }
         let began = Instant::now();
-        Box::pin(self.write_each(&stores, quorum, &header, &bytes)).await?;
-        let all_work = chain.iter().all(|(store, _)| !self.is_avoided(store));
+        Box::pin(self.write_each(stores, quorum, &header, &bytes)).await?;
+        let all_work = chain.iter().all(|store| !self.is_avoided(&store.address));
         // If the stores are merely slow, sending everything to each would make it worse.
         if all_work && began.elapsed() < CHAIN_STALL / 2 {
             self.state().direct_until = Some(Instant::now() + DIRECT_FOR);
@@ -159,34 +185,39 @@ impl Replicator {
         Ok(())
     }
 
-    /// Writes to each store separately. An overdue write goes on beside that to the next store.
-    async fn write_each(
+    /// Like [`write`](Self::write), but sends the object to each store, which takes one round trip.
+    /// An overdue write goes on beside that to the next store.
+    pub async fn write_each(
         &self,
-        stores: &[Destination],
-        Quorum { wanted, least }: Quorum,
+        stores: &[Candidate],
+        quorum: Quorum,
         header: &ObjectHeader,
         bytes: &Bytes,
     ) -> Result<()> {
         let (report, mut results) = mpsc::channel(stores.len().max(1));
-        let (mut left, mut running, mut written) =
-            (stores.iter(), Vec::<(&str, Silence)>::new(), 0);
+        let (Quorum { wanted, least }, mut left) = (quorum, self.usable(stores, quorum));
+        let (mut running, mut written) = (Vec::<(&Candidate, Silence)>::new(), Vec::new());
         let (mut fault, mut refusal) = (None, None);
         loop {
             // Until one store has finished, the delay may be this host's.
-            let limit = STORE_STALL * if written == 0 { wanted as u32 } else { 1 };
+            let limit = STORE_STALL * if written.is_empty() { wanted as u32 } else { 1 };
             let (mut timely, overdue): (Vec<_>, Vec<_>) =
                 running.drain(..).partition(|(_, silence)| silence.lasts < limit);
-            while written + timely.len() < wanted
-                && let Some(store) = left.next()
+            let mut used = Vec::from_iter(timely.iter().map(|(store, _)| *store));
+            used.extend(&written);
+            while used.len() < wanted
+                && let Some(store) = take_next(&mut left, &used)
             {
                 let (writer, report) = (self.clone(), report.clone());
-                let write = writer.write_one(store.clone(), header.clone(), bytes.clone());
+                let destination = (store.address.clone(), store.route.clone());
+                let write = writer.write_one(destination, header.clone(), bytes.clone());
                 // The receiver is gone if the writer has given up.
                 tokio::spawn(async move { drop(report.send(write.await).await) });
-                timely.push((&store.0, Silence::new(&store.1.link)));
+                timely.push((store, Silence::new(&store.route.link)));
+                used.push(store);
             }
-            if written >= wanted || timely.is_empty() && written >= least {
-                self.avoid_while_running(overdue.iter().map(|(store, _)| *store), results);
+            if written.len() >= wanted || timely.is_empty() && written.len() >= least {
+                self.avoid_while_running(overdue.iter().map(|(it, _)| &*it.address), results);
                 return Ok(());
             }
             running = timely.into_iter().chain(overdue).collect();
@@ -198,9 +229,9 @@ impl Replicator {
                 running.iter_mut().for_each(|(_, silence)| _ = silence.tick());
                 continue;
             };
-            running.retain(|(other, _)| *other != store);
+            let ended = running.extract_if(.., |(other, _)| other.address == store).next();
             match result {
-                Ok(()) => written += 1,
+                Ok(()) => written.extend(ended.map(|(store, _)| store)),
                 Err(error) if is_fault_of_store(&error) => {
                     let cause = format!("{store}: {}", error.message);
                     fault = Some(FsError::new(Code::Unavailable, cause));
@@ -213,7 +244,7 @@ impl Replicator {
                 }
                 Err(error) => return Err(error),
             }
-            if written == 1 && wanted > 1 {
+            if written.len() == 1 && wanted > 1 {
                 running.iter_mut().for_each(|(_, silence)| silence.lasts = Duration::ZERO);
             }
         }
@@ -253,8 +284,9 @@ impl Replicator {
     }
 }
 
-async fn write_chain(chain: &[Destination], header: ObjectHeader, bytes: Bytes) -> Result<()> {
-    let (first, rest) = (&chain[0].1, Vec::from_iter(chain[1..].iter().map(|it| it.0.clone())));
+async fn write_chain(chain: &[&Candidate], header: ObjectHeader, bytes: Bytes) -> Result<()> {
+    let (first, rest) = (&chain[0].route, chain[1..].iter().map(|store| store.address.clone()));
+    let rest = Vec::from_iter(rest);
     let mut write = pin!(objects::create_chained(first.clone(), &rest, header, bytes));
     let mut silence = Silence::new(&first.link);
     loop {

@@ -11,7 +11,7 @@ mod members;
 mod partial;
 mod rebuild;
 mod secured;
-mod services;
+pub mod services;
 mod standby;
 mod store_access;
 mod upgrade;

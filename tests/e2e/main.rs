@@ -9,6 +9,7 @@ mod contention;
 mod copies;
 mod daemons;
 mod data;
+mod durability;
 mod edges;
 mod events;
 mod exercise;

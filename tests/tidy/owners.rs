@@ -158,6 +158,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         "rand",
         &[
             "crates/bucket/src/keys.rs",
+            "crates/storage/src/metadata/postgres/session.rs",
             "crates/storage/src/metadata/postgres/write.rs",
             "crates/storage/src/metadata/sqlite/open.rs",
             "crates/nameserver/src/nameserver/committer/starts.rs",

@@ -1,7 +1,10 @@
 //! Changes to metadata that no server uses, for administrative commands.
 
 use super::datadir::DataDir;
-use super::metadata::{self, Batch, Durability, MetaStore, PostgresStore, SqliteStore};
+use super::metadata::number_names::AUTHENTICATION_REQUIRED;
+use super::metadata::{
+    self, Batch, Durability, MetaStore, PostgresStore, PostgresUrl, Read, SqliteStore,
+};
 use dfs_core::{Code, FsError, Result, Seq};
 use std::time::Duration;
 
@@ -32,7 +35,11 @@ pub fn mark_directory(data: &DataDir, flag: &'static str, is_set: bool) -> Resul
 
 /// Opens a database that holds a file system and that no name server is connected to.
 pub fn open_unused(url: &str) -> Result<PostgresStore> {
-    let store = PostgresStore::open(url)?;
+    let mut store = PostgresStore::open(url)?;
+    if store.number(AUTHENTICATION_REQUIRED)?.is_some_and(|flag| flag != 0) {
+        drop(store);
+        store = PostgresStore::open(PostgresUrl { text: url.into(), is_confidential: true })?;
+    }
     for _ in 0..DISCONNECT_CHECKS {
         if !store.has_other_clients()? {
             return match store.inodes()? {

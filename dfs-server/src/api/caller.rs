@@ -62,11 +62,7 @@ impl MemberRows for NameServer {
     ) -> BoxFuture<'static, Result<()>> {
         let record = |(key, value)| ([Table::Member.key(&[]), key].concat(), Some(value));
         let batch = Batch { records: rows.into_iter().map(record).collect(), ..Batch::default() };
-        Box::pin(async move {
-            self.commit_rows(batch).await?;
-            self.activity.note_members_changed();
-            Ok(())
-        })
+        Box::pin(async move { self.commit_rows(batch).await })
     }
 }
 

@@ -19,6 +19,7 @@ use crate::auth::{Authentication, TlsFiles, command};
 use crate::identity::Abandon;
 use crate::maintenance::bucket::{Action, Source};
 use crate::nameserver::RootDir;
+use crate::nameserver::committer::CopyPolicy;
 use crate::storage::metadata::Durability;
 use arguments::Arguments;
 use clap::Parser;
@@ -60,6 +61,8 @@ pub struct Options {
     pub listen_text: Option<String>,
     /// Whether changes are flushed before the reply.
     pub durability: Durability,
+    /// Whether `fsync` must survive the loss of the metadata's disk.
+    pub copy: CopyPolicy,
     /// How long objects stay in quarantine.
     pub quarantine: Duration,
     /// The file system that this process may give up.

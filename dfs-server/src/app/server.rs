@@ -201,6 +201,8 @@ async fn start(
     admission.apply(&server).await?;
     Admission::check_home(options, data, &server).await?;
     record_authentication(&server, data).await?;
+    Box::pin(election::protect_path(&leading, &server, data)).await?;
+    server.activity.copy.set_policy(roles::copy_policy(options));
     let mirror = match &bucket {
         Some(bucket) => Some(Box::pin(bucket.attach(options, &server, data)).await?),
         None => None,
@@ -237,7 +239,7 @@ fn open(
     let store: Arc<dyn MetaStore> = match &cluster.metadata {
         None => Arc::new(metadata::open(&data.meta_db())?),
         Some(url) => Arc::new(CachedStore::new(database::open(
-            url,
+            database::url_of(url, options)?,
             cluster.oracle.is_some(),
             fitness,
             tasks,

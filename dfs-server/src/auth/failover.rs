@@ -14,6 +14,11 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep, timeout};
 
+/// The secret that all name servers of a cluster with authentication have, and no file store.
+pub(crate) fn authority_key(data: &Path) -> Option<Vec<u8>> {
+    fs::read(data.join(datadir::SECURITY).join(super::authority::KEY)).ok()
+}
+
 /// The file with the cluster's `zookeeper://` address. It is not in `security`, or commands on a
 /// restored directory with a copy of that would change the original cluster.
 const ORACLE: &str = "oracle";

@@ -46,18 +46,18 @@ impl Mirror {
         generation.is_secured = self.is_secured()?;
         if last_stream == stream {
             generation.write(&self.volume).await?;
+            self.write_marker(Some(id)).await?;
         }
         let mut log = self.log.lock().await;
         if log.stream != stream {
             let text = "the metadata changes faster than the bucket accepts it";
             return Err(FsError::new(Code::Unavailable, text));
         }
-        log.marker.generation = id.to_string();
-        log.marker.write(&self.volume, owner).await?;
         *self.last_base.lock() = Some(generation.clone());
         (log.base_bytes, self.progress.lock().without_base) = (all_bytes, None);
         self.progress.lock().has_found_damage = false;
         drop(log);
+        self.confirm_owner().await?;
         tracing::info!(all_bytes, new_bytes, "the metadata was copied to the bucket");
         self.prune_after_base(&generation).await.map(|()| corrupt)
     }

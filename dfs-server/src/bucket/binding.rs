@@ -2,6 +2,7 @@
 
 use super::Mirror;
 use crate::nameserver::NameServer;
+use crate::nameserver::committer::Scope;
 use crate::nameserver::namespace::history;
 use crate::storage::metadata::number_names::{
     BUCKET_FILLED, BUCKET_HOME, BUCKET_KEY, BUCKET_VOLUME,
@@ -193,7 +194,7 @@ pub async fn attach(
     }
     claim.write(&volume).await?;
     objects.attach(volume, false);
-    server.activity.changes.start();
+    server.activity.changes.start(Scope::All);
     Mirror::new(server.clone(), objects, Some(claim)).map(Arc::new)
 }
 

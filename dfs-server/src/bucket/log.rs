@@ -3,16 +3,20 @@
 use super::Mirror;
 use crate::storage::metadata::{self, Batch};
 use bytes::Bytes;
-use dfs_bucket::{CONCURRENCY, EndMarker, LogPart};
+use dfs_bucket::{CONCURRENCY, GenerationId, LogPart};
 use dfs_core::{Code, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+use tokio::time::Instant;
 
 /// Most bytes in one request, which a failure can cost.
 const PART_BYTES: usize = 4 << 20;
-/// A new base is sent after this many segments, which a restore must read one by one.
-const SEGMENTS_MAX: u64 = 1000;
+/// A new base is sent after so many segments, which a restore must read one by one. A base costs a
+/// scan of all metadata, so each `BASE_BYTES_PER_SEGMENT` of it allow one segment.
+const SEGMENTS_MAX: RangeInclusive<u64> = 1000..=50_000;
+const BASE_BYTES_PER_SEGMENT: u64 = 16 << 10;
 /// The same after more bytes than the base has, but at least this many.
 const BYTES_MIN: u64 = 256 << 20;
 /// The next start must upload the changes in the log again, as packs, before it can protect new
@@ -21,14 +25,25 @@ const BYTES_MIN: u64 = 256 << 20;
 const IDLE_DIVISOR: u64 = 16;
 const IDLE_BYTES_MIN: u64 = 4 << 20;
 
+/// The end of a segment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct End {
+    /// The number of segments up to here.
+    segments: u64,
+    /// The last checkpoint.
+    seq: u64,
+    /// The position in the change log.
+    pub(super) position: u64,
+}
+
 /// The position of the log.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) stream: u64,
     /// The number of the next segment that is taken from the change log.
     pub(super) next: u64,
-    /// The segment before it, with its checkpoint, until it is in the bucket.
-    unsent: Option<(Arc<Batch>, u64)>,
+    /// The segment before it, until it is in the bucket.
+    unsent: Option<(Arc<Batch>, End)>,
     /// The parts of that segment that are in the bucket.
     sent_parts: BTreeSet<usize>,
     /// The growth of the log since the last base began.
@@ -36,7 +51,6 @@ pub(super) struct Log {
     pub(super) bytes_since_base: u64,
     /// The size of that base.
     pub(super) base_bytes: u64,
-    pub(super) marker: EndMarker,
 }
 
 impl Log {
@@ -50,6 +64,35 @@ impl Mirror {
     /// Sends all changes that were committed before the call, and confirms the ownership. Returns
     /// the stream and the number of the last segment.
     pub(crate) async fn send_changes(&self) -> Result<(u64, u64)> {
+        let sent = self.append_changes().await?;
+        self.seal_log().await.map(|()| sent)
+    }
+
+    /// Names the last segment in the end marker, and confirms the ownership. That comes last, so
+    /// that every later owner finds the segment.
+    pub(super) async fn seal_log(&self) -> Result<()> {
+        self.write_marker(None).await?;
+        self.confirm_owner().await.map(drop)
+    }
+
+    /// Like [`seal_log`](Mirror::seal_log), unless the marker names the last segment.
+    pub(super) async fn seal_last_segment(&self) -> Result<()> {
+        let marked = self.marker.lock().await.segments;
+        let is_marked = marked == self.progress.lock().end.segments;
+        if is_marked { Ok(()) } else { self.seal_log().await }
+    }
+
+    /// Replaces the end marker. `generation` is a new one.
+    pub(super) async fn write_marker(&self, generation: Option<GenerationId>) -> Result<()> {
+        let mut marker = self.marker.lock().await;
+        let end = self.progress.lock().end;
+        (marker.segments, marker.seq) = (end.segments, end.seq);
+        generation.into_iter().for_each(|id| marker.generation = id.to_string());
+        marker.write(&self.volume, self.claim()?.owner).await
+    }
+
+    /// Like [`send_changes`](Mirror::send_changes), but only with the upload that a restore needs.
+    pub(super) async fn append_changes(&self) -> Result<(u64, u64)> {
         let mut log = self.log.lock().await;
         self.claim()?;
         self.send_segment(&mut log).await?;
@@ -74,20 +117,19 @@ impl Mirror {
             self.base_wanted.notify_one();
         }
         self.progress.lock().unsent = changes.since;
-        log.unsent = Some((Arc::new(changes.rows), seq));
-        log.sent_parts.clear();
         log.next += 1;
+        let end = End { segments: log.next, seq, position: changes.position };
+        log.unsent = Some((Arc::new(changes.rows), end));
+        log.sent_parts.clear();
         self.send_segment(&mut log).await?;
-        // Afterwards, so that every later owner finds this segment.
-        self.confirm_owner().await?;
         Ok((log.stream, log.next - 1))
     }
 
     async fn send_segment(&self, log: &mut Log) -> Result<()> {
-        let Some((rows, seq)) = log.unsent.clone() else { return Ok(()) };
+        let Some((rows, end @ End { seq, .. })) = log.unsent.clone() else { return Ok(()) };
         let bytes = Bytes::from(self.server.blocking(move |_| Ok(metadata::pack(&rows))).await?);
         let (owner, parts) = (self.claim()?.owner, bytes.len().div_ceil(PART_BYTES).max(1));
-        let (stream, segment) = (log.stream, log.next - 1);
+        let (stream, segment, began) = (log.stream, log.next - 1, Instant::now());
         let send = |index: usize| {
             let content =
                 bytes.slice(index * PART_BYTES..bytes.len().min((index + 1) * PART_BYTES));
@@ -100,13 +142,14 @@ impl Mirror {
         while let Some(index) = uploads.try_next().await? {
             log.sent_parts.insert(index);
         }
-        (log.marker.segments, log.marker.seq) = (log.next, seq);
-        log.marker.write(&self.volume, owner).await?;
         (log.unsent, self.progress.lock().unsent) = (None, None);
         self.progress.lock().sent = (stream, segment);
+        self.progress.lock().end = end;
+        self.confirm_copied(began);
         log.segments_since_base += 1;
         log.bytes_since_base += bytes.len() as u64;
-        if log.segments_since_base > SEGMENTS_MAX
+        let segments_max = log.base_bytes / BASE_BYTES_PER_SEGMENT;
+        if log.segments_since_base > segments_max.clamp(*SEGMENTS_MAX.start(), *SEGMENTS_MAX.end())
             || log.bytes_since_base > log.base_bytes.max(BYTES_MIN)
         {
             self.base_wanted.notify_one();

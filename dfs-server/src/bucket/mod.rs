@@ -13,7 +13,7 @@ mod schedule;
 
 use crate::nameserver::NameServer;
 use crate::storage::objects::BucketObjects;
-use dfs_bucket::{Claim, Generation, Owner, Traffic, Volume};
+use dfs_bucket::{Claim, EndMarker, Generation, Owner, Traffic, Volume};
 use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
@@ -26,6 +26,9 @@ use tokio::time::Instant;
 pub(crate) const DESCRIPTORS_REPAIRED: &str =
     "`dfs-volume.*` was missing or outdated, and was written again";
 
+/// `fsync` relies on a check of the ownership for this long.
+const OWNERSHIP_TERM: Duration = Duration::from_secs(2);
+
 /// Keeps the copy of the metadata in the bucket current, and guards all deletions there.
 pub struct Mirror {
     server: Arc<NameServer>,
@@ -34,6 +37,8 @@ pub struct Mirror {
     /// `None` if this server has never owned the bucket.
     claim: Option<Claim>,
     log: AsyncMutex<log::Log>,
+    /// Locked while it is written.
+    marker: AsyncMutex<EndMarker>,
     /// How many bases were begun. Locked while one is sent.
     bases: AsyncMutex<u64>,
     /// The last complete base.
@@ -41,6 +46,7 @@ pub struct Mirror {
     progress: Mutex<Progress>,
     /// Held during a probe of uploads.
     probing: AsyncMutex<()>,
+    marker_wanted: Notify,
     base_wanted: Notify,
     pruning_wanted: Notify,
     listing_wanted: Notify,
@@ -55,6 +61,10 @@ struct Progress {
     unsent: Option<Instant>,
     /// The stream and number of the last segment that was sent.
     sent: (u64, u64),
+    /// The end of the last segment that was sent.
+    end: log::End,
+    /// When the last successful check of the ownership began.
+    owned: Option<Instant>,
     /// The objects whose deletion was last prepared, and the segment that did so.
     prepared: (Vec<ObjectName>, (u64, u64)),
     /// Whether the next base must read all packs that it shares, because a value was damaged.
@@ -77,10 +87,12 @@ impl Mirror {
             objects,
             claim,
             log: Default::default(),
+            marker: Default::default(),
             bases: Default::default(),
             last_base: Default::default(),
             progress: Mutex::new(Progress { without_base, ..Progress::default() }),
             probing: Default::default(),
+            marker_wanted: Notify::new(),
             base_wanted: Notify::new(),
             pruning_wanted: Notify::new(),
             listing_wanted: Notify::new(),
@@ -121,6 +133,7 @@ impl Mirror {
     /// Checks with one request that this server still owns the bucket. If another has claimed it,
     /// the file system becomes read-only. If the bucket has lost the claim, it is filled again.
     pub(crate) async fn confirm_owner(&self) -> Result<Owner> {
+        let asked = Instant::now();
         let (current, claim) = (Claim::current(&self.volume).await?, self.claim()?);
         if let Some(other) = current.filter(|current| *current > claim.owner) {
             binding::refuse_changes(&self.server, &self.volume, other);
@@ -133,13 +146,30 @@ impl Mirror {
             self.listing_wanted.notify_one();
             claim.write(&self.volume).await?;
         }
-        Ok(self.claim()?.owner)
+        let owner = self.claim()?.owner;
+        self.progress.lock().owned = Some(asked);
+        self.confirm_copied(asked);
+        Ok(owner)
     }
 
     /// Records that the bucket has no generation that the log continues.
     fn lose_base(&self) {
         self.progress.lock().without_base.get_or_insert_with(Instant::now);
         self.base_wanted.notify_one();
+    }
+
+    /// Whether this server was the owner shortly before `time`, or later.
+    fn was_owner_at(&self, time: Instant) -> bool {
+        self.progress.lock().owned.is_some_and(|owned| time < owned + OWNERSHIP_TERM)
+    }
+
+    /// Ends the waits for the changes that a restore would find, after a request that began then.
+    fn confirm_copied(&self, began: Instant) {
+        let was_owner = self.was_owner_at(began);
+        let progress = self.progress.lock();
+        if was_owner && progress.without_base.is_none() {
+            self.server.activity.copy.confirm(progress.end.position);
+        }
     }
 
     /// Must succeed before objects are deleted: the metadata in the bucket then has every commit

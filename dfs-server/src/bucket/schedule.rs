@@ -8,10 +8,15 @@ use crate::storage::metadata::number_names::BUCKET_FILLED;
 use crate::timers::timers;
 use dfs_core::collect::Usage;
 use dfs_core::{Code, Result};
+use futures_util::FutureExt;
+use futures_util::future::join;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+/// The tasks that send segments for waiting calls, and the requests that follow those.
+const REQUESTED_LOG: &str = "requested log";
+const MARKER: &str = "marker";
 /// The pauses after a failure. That of a base or a pruning grows, because an attempt costs a scan
 /// or a listing of the metadata.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -59,8 +64,49 @@ impl Mirror {
             Box::pin(bases),
             Box::pin(segments),
             Box::pin(prunings),
+            Box::pin(self.serve_waiting_calls()),
+            Box::pin(self.seal_behind_calls()),
             Box::pin(self.watch_refusals())
         );
+    }
+
+    /// Sends a segment whenever a call waits for one.
+    async fn serve_waiting_calls(&self) {
+        while self.claim().is_ok() {
+            let sent = self.progress.lock().end.position;
+            self.server.activity.copy.requested_beyond(sent).await;
+            self.until_done(REQUESTED_LOG, || async {
+                // Another task may have sent the changes meanwhile.
+                drop(self.log.lock().await);
+                let sent = self.progress.lock().end.position;
+                match self.server.activity.copy.requested_beyond(sent).now_or_never() {
+                    Some(()) if self.was_owner_at(Instant::now() + PAUSE / 2) => {
+                        self.append_changes().await.map(drop)
+                    }
+                    Some(()) => {
+                        let both = join(self.append_changes(), self.confirm_owner());
+                        let (sent, owned) = Box::pin(both).await;
+                        sent.and(owned).map(drop)
+                    }
+                    None => Ok(()),
+                }
+            })
+            .await;
+            self.marker_wanted.notify_one();
+        }
+    }
+
+    /// Makes the two requests that follow those segments, at a limited rate.
+    async fn seal_behind_calls(&self) {
+        while self.claim().is_ok() {
+            self.marker_wanted.notified().await;
+            self.until_done(MARKER, || async {
+                self.trim_cache().await;
+                self.seal_log().await
+            })
+            .await;
+            sleep(PAUSE).await;
+        }
     }
 
     /// Logs when the bucket begins and ceases to refuse uploads, and probes it while no upload does.
@@ -123,7 +169,7 @@ impl Mirror {
         self.check_base().await?;
         match self.require_base() {
             Err(_) => self.send_base(false).await.map(drop),
-            Ok(()) if self.age().is_zero() => Ok(()),
+            Ok(()) if self.age().is_zero() => self.seal_last_segment().await,
             Ok(()) => self.send_changes().await.map(drop),
         }
     }
@@ -139,6 +185,11 @@ impl Mirror {
                 break;
             }
             tracing::warn!(task, %error, "an update of the bucket failed and will be repeated");
+            if [REQUESTED_LOG, MARKER].contains(&task)
+                || task == "base" && self.require_base().is_err()
+            {
+                self.server.activity.copy.fail(error.clone());
+            }
             self.progress.lock().failures.insert(task, error);
             sleep(pause).await;
             pause =
@@ -182,11 +233,15 @@ impl Mirror {
         matches!(sizes, (Ok(free), Ok(needed)) if free / 2 > needed)
     }
 
-    async fn send_and_trim(&self) -> Result<()> {
-        // The metadata has grown on the disk that it shares with the cache.
+    /// The metadata has grown on the disk that it shares with the cache.
+    async fn trim_cache(&self) {
         if let Err(error) = self.objects.trim_cache(0).await {
             tracing::warn!(%error, "cannot evict objects from the cache");
         }
+    }
+
+    async fn send_and_trim(&self) -> Result<()> {
+        self.trim_cache().await;
         self.send_changes().await.map(drop)
     }
 

@@ -10,6 +10,7 @@ mod compat;
 mod files;
 mod inventory;
 mod listings;
+mod log;
 mod naming;
 mod objects;
 mod orders;
@@ -19,6 +20,7 @@ mod probe;
 pub(crate) mod probes;
 mod rebalance;
 pub mod rebuild;
+mod record_writer;
 mod records;
 mod registration;
 mod registry;
@@ -35,6 +37,7 @@ mod unmetered;
 
 use crate::coordination::Key;
 use crate::nameserver::NameServer;
+use crate::nameserver::committer::Scope;
 use crate::paths::{Paths, User};
 use crate::storeserver::Peers;
 use crate::storeserver::names::cluster_of;
@@ -47,7 +50,7 @@ use inventory::Inventory;
 use naming::{Namer, NamingQueue};
 use parking_lot::Mutex;
 pub use probe::{Membership, Prober, Replica};
-use records::RecordWriter;
+use record_writer::RecordWriter;
 pub use replica_map::Replicas;
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -75,8 +78,8 @@ pub struct Plan {
     pub stores: usize,
     /// Whether there are file stores outside this process.
     pub is_shared: bool,
-    /// Writes fail if fewer stores than this are available.
-    pub min_write_replicas: usize,
+    /// Writes fail if fewer stores than this are available; `None` is the default quorum.
+    pub min_write_replicas: Option<usize>,
     /// The limit for rebalancing in bytes per second; 0 turns it off.
     pub rebalance_rate: u64,
 }
@@ -88,7 +91,7 @@ impl Default for Plan {
             stripes: Stripes::default(),
             stores: 1,
             is_shared: false,
-            min_write_replicas: 1,
+            min_write_replicas: None,
             rebalance_rate: rebalance::DEFAULT_RATE,
         }
     }
@@ -131,6 +134,10 @@ impl Cluster {
         let queue = NamingQueue::new(replicas.oracle.get(Key::Maxver).await?);
         replicas.minver.store(minver, Ordering::Release);
         replicas.connect(peers.clone());
+        if replicas.is_shared() {
+            server.activity.groups.start(server.leader_epoch);
+            server.activity.changes.start(Scope::Tree);
+        }
         let (records, leader, written, unanswered, claims) = Default::default();
         let inventory =
             Arc::new(Inventory { server: server.clone(), replicas: replicas.clone(), records });
@@ -194,7 +201,7 @@ impl Cluster {
             stripe_unit_bytes: self.plan.stripes.unit,
             missing: self.missing.load(Ordering::Relaxed),
             leader: self.address.clone(),
-            min_write_replicas: self.plan.min_write_replicas as u32,
+            min_write_replicas: self.write_quorum() as u32,
             rebalance: self.is_shared().then(|| self.rebalance.lock().clone()),
             maintenance: self.lists.maintenance_windows(),
             maintenance_overridden: self.lists.is_maintenance_overridden(),
@@ -266,7 +273,7 @@ impl Cluster {
     pub async fn keep_records(self: Arc<Self>) {
         let (server, replicas) = (self.server.clone(), self.replicas.clone());
         let records = self.inventory.records.clone();
-        RecordWriter { server, replicas, records }.run().await;
+        Box::pin(RecordWriter::new(server, replicas, records).run()).await;
     }
 
     /// Rebalances, and ends maintenance windows, until the process ends.

@@ -13,9 +13,10 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks::{self, Digest};
 use dfs_proto::convert::{extent_to, store_from};
 use dfs_proto::objects::ObjectReader;
-use dfs_proto::replication::Quorum;
+use dfs_proto::replication::{Candidate, Quorum};
 use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// With less room, the store of the name server counts as full: its disk also takes the commit.
@@ -131,6 +132,8 @@ impl Replicas {
         if let Some(own) = own {
             own.note(name, version, bytes.len() as u64).await?;
             stores.retain(|store| *store != own.address);
+            let domains = self.domains();
+            stores.sort_by_key(|store| domains.get(store) == domains.get(&own.address));
         }
         // A drain may have begun during the local write, and the store may already look empty.
         let staying = own.filter(|own| !self.registry().draining.contains(&own.address));
@@ -146,13 +149,47 @@ impl Replicas {
         existing: usize,
         bytes: Bytes,
     ) -> Result<()> {
+        let (stores, quorum) = self.candidates(stores, existing)?;
+        self.peers()?
+            .replicator()
+            .write(&stores, quorum, objects::header(name, version), bytes)
+            .await
+    }
+
+    /// Writes a part of the copy of the metadata, in one round trip. It may use the last space of
+    /// full stores, because `fsync` after a removal needs it too.
+    pub(super) async fn write_metadata(&self, name: ObjectName, bytes: Bytes) -> Result<()> {
+        let stores = self.with_room(self.key(name)).unwrap_or_else(|_| {
+            let all = self.registry().stores();
+            let staying = ranked(&all, self.key(name)).into_iter().filter(|it| !it.is_leaving);
+            staying.map(|store| store.address.clone()).collect()
+        });
+        let ((stores, quorum), header) =
+            (self.candidates(stores, 0)?, objects::header(name, self.next_version().await?));
+        let written = self.peers()?.replicator().write_each(&stores, quorum, &header, &bytes).await;
+        written.map_err(|error| match self.is_full() {
+            true => FsError::new(Code::NoSpace, error.message),
+            false => error,
+        })
+    }
+
+    /// The routes to `stores`, and how many of them must add to the `existing` replicas.
+    fn candidates(&self, stores: Vec<String>, existing: usize) -> Result<(Vec<Candidate>, Quorum)> {
         self.are_enough(existing + stores.len())?;
-        let (peers, wanted) = (self.peers()?, self.plan.replicas - existing);
-        let least = self.plan.min_write_replicas.clamp(1, self.plan.replicas) - existing;
-        let route = |store: String| peers.route(&store).map(|route| (store, route));
-        let stores = stores.into_iter().map(route).collect::<Result<_>>()?;
-        let (quorum, header) = (Quorum { wanted, least }, objects::header(name, version));
-        peers.replicator().write(stores, quorum, header, bytes).await
+        let (peers, mut domains) = (self.peers()?, self.domains());
+        let candidate = |address: String| {
+            let domain = domains.remove(&address).unwrap_or_default();
+            Ok(Candidate { route: peers.route(&address)?, domain, address })
+        };
+        let stores = stores.into_iter().map(candidate).collect::<Result<_>>()?;
+        let least = self.write_quorum().min(self.plan.replicas) - existing;
+        Ok((stores, Quorum { wanted: self.plan.replicas - existing, least }))
+    }
+
+    /// The failure domain of each registered store.
+    pub(crate) fn domains(&self) -> BTreeMap<String, String> {
+        let stores = self.registry().stores();
+        stores.iter().map(|store| (store.address.clone(), store.domain().to_owned())).collect()
     }
 
     /// Asks the holders of the first object. The objects of a stripe normally share their stores.

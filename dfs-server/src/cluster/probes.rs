@@ -3,7 +3,6 @@
 use super::Cluster;
 use dfs_core::{Code, Result};
 use dfs_proto::objects;
-use std::collections::BTreeMap;
 
 /// Sends an empty request to a store. A heartbeat shows only that the store reaches the leader.
 pub(crate) async fn reach(cluster: &Cluster, store: &str) -> Result<()> {
@@ -22,10 +21,4 @@ pub(crate) async fn reach(cluster: &Cluster, store: &str) -> Result<()> {
 pub(crate) fn request_metadata_copy(cluster: &Cluster) -> bool {
     cluster.inventory.records.requested.notify_one();
     cluster.is_ready().is_ok()
-}
-
-/// The failure domain of each registered store.
-pub(crate) fn domains(cluster: &Cluster) -> BTreeMap<String, String> {
-    let stores = cluster.registry().stores();
-    stores.iter().map(|store| (store.address.clone(), store.domain().to_owned())).collect()
 }

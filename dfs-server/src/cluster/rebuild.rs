@@ -1,23 +1,27 @@
-//! `dfs-server rebuild`: creates a data directory from the metadata records in the file stores
+//! `dfs-server rebuild`: creates a data directory from the records and the log in the file stores
 //! (`records`).
 //!
 //! It only reads from the stores. It succeeds only if every store answered and every record could
 //! be read, unless the caller accepts a partial result.
 
+mod replay;
 mod survey;
 mod target;
 
-use super::records::{EPOCH, GROUP};
+use super::records::{EPOCH, LOG_GROUP};
 use crate::auth::encrypted;
 use crate::coordination::{Key, Oracle};
 use crate::nameserver::NameServer;
+use crate::nameserver::committer::changed_groups::GROUP;
 use crate::storage::metadata::{self, Batch, Durability, MetaStore, SqliteStore};
 use crate::storeserver::Peers;
+use dfs_core::attr::Kind;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Ino, Result, Seq, extent};
+use replay::Replay;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use survey::{HighestNumbers, Survey};
+use survey::{HighestNumbers, Record, Survey};
 use target::Target;
 
 /// Inode and version numbers that were allocated after the last record are skipped by this margin.
@@ -80,19 +84,24 @@ async fn fill(target: &Target, peers: Peers, request: &Request) -> Result<(u64, 
     accept(request, &problems)?;
     let (mut output, mut highest) = (None, survey.highest);
     let (mut recovered, mut parents) = (BTreeSet::new(), BTreeSet::from([Ino::ROOT.0 / GROUP]));
-    for group in survey.groups() {
-        let Some((key, mut rows)) = newest_rows(&survey, group, &mut problems).await else {
-            continue;
+    let mut replay = Replay::new(survey.newest_versions());
+    for (version, group) in survey.in_order() {
+        let found = match group {
+            LOG_GROUP => segment_rows(&survey, version, &mut replay, &mut problems).await,
+            _ => newest_rows(&survey, group, &mut problems).await,
         };
+        let Some((key, mut rows)) = found else { continue };
         let output = match &mut output {
             Some(output) => output,
             None => output.insert(Output::create(target, key)?),
         };
-        recovered.insert(group);
-        parents.extend(rows.dentries.keys().map(|(dir, _)| dir.0 / GROUP));
+        recovered.extend(rows.inodes.keys().map(|ino| ino.0 / GROUP).chain([group]));
+        let entries = rows.dentries.values().flatten();
+        parents.extend(entries.map(|entry| entry.dir.0 / GROUP));
         prepare(&mut rows, &mut highest);
         output.add(&rows)?;
     }
+    problems.extend(replay.has_gap().then(|| "a segment of the latest changes is missing".into()));
     let Some(output) = output else {
         fail!(NotFound, "the file stores hold no readable metadata{}", listed(&problems));
     };
@@ -139,14 +148,13 @@ async fn newest_rows(
     let before = problems.len();
     // An incomplete record is one whose name server stopped while writing it.
     for record in survey.complete_records(group) {
-        let why = match survey.read(record).await {
-            Ok((key, rows)) if Some(FileSystemId::of_key(&key)) == survey.id => {
+        match own_rows(survey, record).await {
+            Ok((key, mut rows)) => {
+                count_blocks(&mut rows);
                 return Some((key, rows));
             }
-            Ok((key, _)) => format!("belongs to file system {}", FileSystemId::of_key(&key)),
-            Err(error) => format!("cannot be read: {}", error.message),
-        };
-        problems.push(format!("a record of {} {why}", inodes_of(group)));
+            Err(why) => problems.push(format!("a record of {} {why}", inodes_of(group))),
+        }
     }
     if problems.len() == before {
         problems.push(format!("parts of the record of {} are missing", inodes_of(group)));
@@ -154,20 +162,46 @@ async fn newest_rows(
     None
 }
 
-/// Makes the rows of a record fit for the new store, and notes the numbers they use.
+/// The cookie key and the rows of a segment that no later record has.
+async fn segment_rows(
+    survey: &Survey,
+    version: u64,
+    replay: &mut Replay,
+    problems: &mut Vec<String>,
+) -> Option<([u8; 16], Batch)> {
+    let read = own_rows(survey, survey.segment(version)?).await;
+    let failed = |why| problems.push(format!("a segment of the latest changes {why}"));
+    read.map(|(key, rows)| (key, replay.segment(version, rows))).map_err(failed).ok()
+}
+
+/// The error completes a sentence about the record.
+async fn own_rows(survey: &Survey, record: &Record) -> Result<([u8; 16], Batch), String> {
+    let read = survey.read(record).await;
+    let (key, rows) = read.map_err(|error| format!("cannot be read: {}", error.message))?;
+    match FileSystemId::of_key(&key) {
+        id if Some(id) == survey.id => Ok((key, rows)),
+        id => Err(format!("belongs to file system {id}")),
+    }
+}
+
+/// A record is not a snapshot: a commit may have come between an inode and its stripes.
+fn count_blocks(rows: &mut Batch) {
+    let inodes = rows.inodes.values_mut().flatten();
+    for attr in inodes.map(|inode| &mut inode.attr).filter(|attr| attr.kind == Kind::File) {
+        let stripes = rows.stripes.range((attr.ino, 0)..=(attr.ino, u64::MAX));
+        attr.blocks = stripes.flat_map(|(_, s)| s).map(|s| extent::blocks(s)).sum();
+    }
+}
+
+/// Makes rows fit for the new store, and notes the numbers they use.
 fn prepare(rows: &mut Batch, highest: &mut HighestNumbers) {
     let epoch = rows.numbers.get(EPOCH).and_then(|epoch| u16::try_from(*epoch).ok());
     highest.epoch = highest.epoch.max(epoch.unwrap_or(0));
     rows.numbers.clear();
-    for (ino, inode) in &mut rows.inodes {
-        let Some(inode) = inode else { continue };
+    for (ino, inode) in &rows.inodes {
         highest.ino = highest.ino.max(ino.0);
-        highest.content_version = highest.content_version.max(inode.attr.content_ver);
-        // A record is not a snapshot: a commit may have come between the inode and its stripes.
-        let stripes = rows.stripes.range((*ino, 0)..=(*ino, u64::MAX));
-        if inode.attr.kind == dfs_core::attr::Kind::File {
-            inode.attr.blocks = stripes.flat_map(|(_, s)| s).map(|s| extent::blocks(s)).sum();
-        }
+        let version = inode.as_ref().map_or(0, |inode| inode.attr.content_ver);
+        highest.content_version = highest.content_version.max(version);
     }
 }
 

@@ -169,15 +169,18 @@ impl Cluster {
             return Ok(progress);
         }
         let page = self.inventory.spawn_blocking(move |it| {
-            let mut page = BTreeMap::new();
+            let (mut page, mut groups) = (BTreeMap::new(), BTreeSet::new());
             for name in names {
                 match Name::parse(&name) {
                     // A new metadata record makes the earlier ones of its group obsolete.
                     Ok(Name::Object(object)) if place_of(object).is_some() => {
-                        page.extend(it.replicas.table.objects_of(object.ino)?);
+                        groups.insert(object.ino);
                     }
                     _ => page.extend([(name.clone(), it.replicas.table.holders(&name)?)]),
                 }
+            }
+            for ino in groups {
+                page.extend(it.replicas.table.objects_of(ino)?);
             }
             Ok(Page::from_iter(page))
         });
@@ -201,7 +204,7 @@ impl Cluster {
         let (is_deferred, planner) =
             (self.registry().defers_repair(), self.client.planner(&stores));
         let (mut orders, mut unwanted) = (Vec::new(), Surplus::default());
-        let (full, mut missing) = (self.membership().replicas, 0);
+        let (full, mut missing, lagging) = (self.membership().replicas, 0, self.lagging_store());
         for ((name, holders), demand) in page.iter().zip(demands) {
             let Ok(parsed) = Name::parse(name) else { continue };
             let (key, held) = (parsed.key(self.plan.stripes.width), held(holders));
@@ -215,7 +218,8 @@ impl Cluster {
                     if self.inventory.records.is_old(*object) == Some(true) =>
                 {
                     if !self.server.history.is_deletion_suspended() {
-                        unwanted.add_obsolete(name, holders);
+                        let stores = holders.keys().filter(|it| Some(*it) != lagging.as_ref());
+                        unwanted.add_obsolete(name, stores);
                     }
                     continue;
                 }

@@ -25,8 +25,8 @@ use tonic::{Response, Status};
 
 /// Every request to a store gets at least this long.
 const FIRST_WAIT: Duration = Duration::from_millis(2500);
-/// A new leader waits this long for all stores before it reports the space of some.
-const SPACE_WAIT: Duration = Duration::from_secs(5);
+/// The stores that are up register with a new leader within this time.
+const REGISTRATION_TIME: Duration = Duration::from_secs(5);
 /// Most recently written names that are remembered; a full pass follows if there are more.
 pub(super) const RECENT_MAX: usize = 100_000;
 
@@ -49,7 +49,9 @@ pub struct Replicas {
     time: Arc<dyn clock::Clock>,
     /// Whether this process runs a file store (`--role all`).
     pub(super) has_own_store: bool,
-    /// That file store, once it has started.
+    /// Whether the previous leader has recorded any store.
+    pub(super) has_inherited_stores: bool,
+    /// The file store of this process, once it has started.
     pub(super) own: OnceLock<Arc<FileStore>>,
     connection: OnceLock<Connection>,
 }
@@ -89,6 +91,7 @@ impl Replicas {
             recent: Mutex::default(),
             missing: AtomicU64::new(0),
             changed: Notify::new(),
+            has_inherited_stores: !registry.absent().is_empty(),
             registry: registry.into(),
             time,
             has_own_store,
@@ -194,7 +197,8 @@ impl Replicas {
         let waited = self.connection.get().map(|connection| self.now().since(connection.since));
         let is_known = {
             let registry = self.registry();
-            registry.awaited().is_empty() || registry.count() > 0 && waited >= Some(SPACE_WAIT)
+            registry.awaited().is_empty()
+                || registry.count() > 0 && waited >= Some(REGISTRATION_TIME)
         };
         if is_known { Ok(()) } else { self.is_ready() }
     }
@@ -280,11 +284,42 @@ impl Replicas {
 
     /// Fails with `Unavailable` if new data would have fewer than the minimum replicas.
     pub(super) fn are_enough(&self, stores: usize) -> Result<()> {
-        let wanted = self.plan.min_write_replicas.max(1);
+        let wanted = self.write_quorum();
         let text =
             || format!("{stores} of {wanted} required file stores are up, undrained and not full");
         let few = || FsError::new(Code::Unavailable, text());
         (stores >= wanted).then_some(()).ok_or_else(few)
+    }
+
+    /// The stores that are not being drained, whether or not they are up.
+    pub(crate) fn staying_count(&self) -> usize {
+        let registry = self.registry();
+        let known = &(&registry.addresses() | registry.absent()) | &registry.draining;
+        known.len().max(self.plan.stores) - registry.draining.len()
+    }
+
+    /// The only store beside that of this process, while it may lack new replicas. Its obsolete
+    /// records are then the only ones that survive this server's disk.
+    pub(super) fn lagging_store(&self) -> Option<String> {
+        let own = self.own.get().filter(|_| self.staying_count() == 2)?;
+        let stores = self.registry().stores();
+        let other = stores.iter().find(|it| it.address != own.address && !it.is_leaving)?;
+        let lags = other.weight == 0 || self.missing.load(Ordering::Relaxed) > 0;
+        lags.then(|| other.address.clone())
+    }
+
+    /// Whether a store that is up may not have registered with this leader yet.
+    pub(super) fn is_starting(&self) -> bool {
+        self.connection.get().is_none_or(|it| self.now().since(it.since) < REGISTRATION_TIME)
+    }
+
+    /// The replicas without which a write fails.
+    pub(crate) fn write_quorum(&self) -> usize {
+        self.plan.min_write_replicas.unwrap_or_else(|| {
+            let stores = self.staying_count();
+            let may_be_registering = self.is_starting() && self.registry().count() < stores;
+            stores::write_quorum(self.plan.replicas, stores, may_be_registering)
+        })
     }
 
     pub(super) fn key(&self, name: ObjectName) -> stores::Key {

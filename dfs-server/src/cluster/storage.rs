@@ -1,13 +1,13 @@
 //! The collector's operations on the file stores of a cluster.
 
-use super::Cluster;
 use super::records::place_of;
 use super::store_client::NAMES_MAX;
+use super::{Cluster, RETRY_DELAY};
 use crate::gc::{LocalStorage, Storage, collect, is_short};
 use crate::nameserver::NameServer;
 use crate::storage::objects::{ObjectStore, QuarantineEntry, Totals};
-use dfs_core::Result;
 use dfs_core::extent::ObjectName;
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::{object_from, object_to};
 use dfs_proto::v1::{QuarantineAction, QuarantinedObject};
 use futures_util::TryFutureExt;
@@ -16,6 +16,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::time::timeout;
+
+/// A deletion waits this long for the copy of the metadata. That may itself wait for the space.
+const COPY_WAIT: Duration = Duration::from_secs(2);
 
 /// Where the objects of a name server are: in the file stores of its cluster, or on its own disk.
 pub fn storage(server: &Arc<NameServer>, cluster: Option<&Arc<Cluster>>) -> Arc<dyn Storage> {
@@ -74,6 +78,13 @@ impl Storage for Arc<Cluster> {
 
     fn delete(&self, mut names: Vec<ObjectName>) -> BoxFuture<'_, Result<Vec<ObjectName>>> {
         Box::pin(async move {
+            // A rebuild must not find an earlier version of a file that refers to them.
+            let activity = &self.server.activity;
+            let copied = timeout(COPY_WAIT, activity.copy.wait_for(activity.changes.position()));
+            if copied.await != Ok(Ok(())) && !self.is_space_short() {
+                let text = "the file stores lack the latest changes of the metadata";
+                return Err(FsError::new(Code::Grace(RETRY_DELAY), text));
+            }
             let deletions = self.inventory.by_store(&names).await?.into_iter().map(
                 |(store, held)| async move {
                     let dropped = self.client.drop_replicas(&store, &texts(&held)).await;

@@ -49,8 +49,12 @@ impl Surplus {
     }
 
     /// All holders are to drop a metadata record that a newer one has replaced.
-    pub(super) fn add_obsolete(&mut self, name: &str, holders: &Holders) {
-        for store in holders.keys() {
+    pub(super) fn add_obsolete<'a>(
+        &mut self,
+        name: &str,
+        stores: impl Iterator<Item = &'a String>,
+    ) {
+        for store in stores {
             self.obsolete.entry(store.clone()).or_default().push(name.to_owned());
         }
     }
@@ -112,7 +116,7 @@ impl SurplusDropper {
         let registry = self.replicas.registry();
         let live = registry.infos().into_iter().filter(|store| !store.draining).count();
         let staying = live + registry.absent().difference(&registry.draining).count();
-        let staying = staying.max(self.replicas.plan.min_write_replicas);
+        let staying = staying.max(self.replicas.plan.min_write_replicas.unwrap_or(1));
         let staying = if planted(Fault::DrainToZero) { live } else { staying };
         required_replicas(self.replicas.plan.replicas, staying)
     }

@@ -265,10 +265,17 @@ impl Table {
         self.between(after, "~")
     }
 
-    /// The objects of an inode, at most one page, with their replicas.
+    /// The objects of an inode, with their replicas.
     pub fn objects_of(&self, ino: Ino) -> Result<Vec<(String, Holders)>> {
-        // `/` follows `.` in ASCII.
-        self.between(&format!("{ino}."), &format!("{ino}/"))
+        let mut all = Vec::<(String, Holders)>::new();
+        loop {
+            let after = all.last().map_or_else(|| format!("{ino}."), |(name, _)| name.clone());
+            // `/` follows `.` in ASCII.
+            match self.between(&after, &format!("{ino}/"))? {
+                page if page.is_empty() => return Ok(all),
+                page => all.extend(page),
+            }
+        }
     }
 
     /// Empty only if there is no such name, however many forgotten rows come first.

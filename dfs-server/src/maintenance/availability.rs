@@ -6,7 +6,7 @@
 use super::check::paths_of;
 use super::corrupt_objects::CorruptObjects;
 use super::storage::{Storage, intact};
-use crate::cluster::{Cluster, Membership, probes};
+use crate::cluster::{Cluster, Membership};
 use crate::nameserver::NameServer;
 use crate::nameserver::timeline::each_stripe_of_snapshots;
 use crate::storage::metadata::{MetaStore, Row, Stripe};
@@ -211,7 +211,7 @@ async fn scan(
     store.each_object(&mut |object| tally.add(object, ObjectCounts::REFERENCE))?;
     let wanted = storage.replicas_wanted();
     let domains = match &storage {
-        Storage::Cluster(prober) => probes::domains(prober.cluster()),
+        Storage::Cluster(prober) => prober.cluster().domains(),
         Storage::Local(_) | Storage::Bucket(_) => BTreeMap::new(),
     };
     // The number of intact replicas of each object that has too few.

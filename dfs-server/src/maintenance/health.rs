@@ -1,6 +1,7 @@
 //! The server's part of `dfs health`. To add a check, write a function and add it to [`CHECKS`]:
 //! the command prints whatever the server reports, and metrics and alerts cover it too.
 
+mod durability;
 mod mounts;
 mod outcomes;
 mod probes;
@@ -8,7 +9,7 @@ mod stores;
 
 use super::availability::{Affected, Monitor, Report, Scan};
 use crate::bucket::DESCRIPTORS_REPAIRED;
-use crate::cluster::{self, Cluster};
+use crate::cluster::Cluster;
 use crate::coordination::{Key, Oracle};
 use crate::gc::Collector;
 use crate::nameserver::NameServer;
@@ -56,6 +57,7 @@ const CHECKS: &[Check] = &[
     data,
     replicas,
     domains,
+    durability::check,
     outcomes::repair,
     outcomes::metadata_copy,
     outcomes::surplus,
@@ -420,7 +422,7 @@ fn placement(context: &Context<'_>) -> Option<HealthCheck> {
 /// Warns if the loss of one failure domain costs several replicas of existing or of new data.
 fn domains(context: &Context<'_>) -> Option<HealthCheck> {
     let (wanted, known) = (context.cluster?.membership().replicas, context.cluster?.known());
-    let all = cluster::probes::domains(context.cluster?);
+    let all = context.cluster?.domains();
     let writable = known.stores.iter().filter(|store| store.weight > 0);
     let writable = Vec::from_iter(writable.filter_map(|store| all.get(&store.address)));
     let (count, distinct) = (writable.len().min(wanted), BTreeSet::from_iter(writable));

@@ -339,9 +339,9 @@ impl Client {
         Ok(self.metadata.store_attr(stamp, &reply.mark.unwrap_or_default(), attr))
     }
 
-    /// Returns when every acknowledged change survives a power loss of the server. That is
-    /// immediate unless the server runs `--durability relaxed` or acknowledged a change before
-    /// flushing it. Errors: `Io` if the server cannot confirm it.
+    /// Returns when every acknowledged change survives a power loss of the server, and with file
+    /// stores or a bucket the loss of its disk. That is immediate if the server has acknowledged
+    /// only such changes. Errors: `Io` if the server cannot confirm it; `NoSpace`.
     pub async fn flush(&self) -> Result<()> {
         interrupt::wait(self.send_pending_changes()).await?;
         let answered = self.pending.unflushed.answered();

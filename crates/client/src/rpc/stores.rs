@@ -14,7 +14,7 @@ use dfs_proto::call::answer;
 use dfs_proto::convert::{object_to, store_from};
 use dfs_proto::link::{Link, Route};
 use dfs_proto::objects::{self, ObjectReader};
-use dfs_proto::replication::{Quorum, Replicator};
+use dfs_proto::replication::{Candidate, Quorum, Replicator};
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{self, ObjectHeader};
 use parking_lot::Mutex;
@@ -73,18 +73,24 @@ impl StoreList {
         stores.map(|store| &store.address)
     }
 
-    /// Whether all stores were full. If only draining ones are left, the others are unreachable.
-    fn is_full(&self) -> bool {
-        self.stores.iter().all(|it| it.weight == 0) && self.stores.iter().any(|it| !it.is_leaving)
+    fn write_quorum(&self) -> usize {
+        self.rep.min_write_replicas.max(1) as usize
     }
 
-    /// The stores for a new object, best first; `Unavailable` if there are too few. If all were
+    /// Whether too many stores were full. If too few are left that are not being drained, the
+    /// others are unreachable.
+    fn is_full(&self) -> bool {
+        let count = |is_wanted: fn(&&Store) -> bool| self.stores.iter().filter(is_wanted).count();
+        let least = self.write_quorum();
+        count(|it| it.weight > 0) < least && count(|it| !it.is_leaving) >= least
+    }
+
+    /// The stores for a new object, best first; `Unavailable` if there are too few. If too many were
     /// full, they are tried anyway: that makes them free history, and the list may be outdated.
-    fn candidates(&self, name: ObjectName) -> Result<Vec<String>> {
-        let mut stores = self.ranked(name);
-        stores.retain(|store| store.weight > 0 || !store.is_leaving && self.is_full());
-        let chain: Vec<String> = stores.iter().map(|store| store.address.clone()).collect();
-        let least = self.rep.min_write_replicas.max(1) as usize;
+    fn candidates(&self, name: ObjectName) -> Result<Vec<Store>> {
+        let (mut stores, is_full) = (self.ranked(name), self.is_full());
+        stores.retain(|store| store.weight > 0 || !store.is_leaving && is_full);
+        let (chain, least) = (Vec::from_iter(stores.into_iter().cloned()), self.write_quorum());
         if chain.len() < least {
             let text = format!("{} file stores are available, {least} are required", chain.len());
             return Err(FsError::new(Code::Unavailable, text));
@@ -259,14 +265,17 @@ impl Stores {
         let written = async {
             let (stores, version, wanted, least) = {
                 let known = self.known.lock();
-                let v1::StoresRep { version, replicas, min_write_replicas, .. } = known.rep;
-                (known.candidates(name)?, version, replicas.max(1), min_write_replicas.max(1))
+                let v1::StoresRep { version, replicas, .. } = known.rep;
+                (known.candidates(name)?, version, replicas.max(1) as usize, known.write_quorum())
             };
-            let route = |store: String| self.channel(&store).map(|route| (store, route));
-            let stores = stores.into_iter().map(route).collect::<Result<_>>()?;
-            let quorum = Quorum { wanted: wanted as usize, least: least.min(wanted) as usize };
+            let candidate = |store: Store| {
+                let (domain, route) = (store.domain().to_owned(), self.channel(&store.address)?);
+                Ok(Candidate { address: store.address, domain, route })
+            };
+            let stores = stores.into_iter().map(candidate).collect::<Result<Vec<_>>>()?;
+            let quorum = Quorum { wanted, least: least.min(wanted) };
             let header = ObjectHeader { capability, ..objects::header(name, version) };
-            self.replicator.write(stores, quorum, header, bytes).await
+            self.replicator.write(&stores, quorum, header, bytes).await
         };
         written.await.map_err(|error| {
             // The list, or its replica version number, may be outdated.
@@ -432,7 +441,8 @@ mod tests {
         let mut known = StoreList::default();
         let chain = |known: &StoreList| {
             let name = ObjectName { ino: Ino(5), born: 9, n: 0 };
-            let mut chain = known.candidates(name).map_err(|error| error.code)?;
+            let chain = known.candidates(name).map_err(|error| error.code)?;
+            let mut chain = Vec::from_iter(chain.into_iter().map(|store| store.address));
             chain.sort();
             Ok(chain)
         };
@@ -448,10 +458,8 @@ mod tests {
         known.stores[0].weight = 0;
         assert_eq!(chain(&known), Ok(["b", "c", "d"].map(String::from).into()));
         known.stores.truncate(2);
-        assert_eq!(chain(&known), Err(Code::Unavailable));
-        known.stores[1].weight = 0;
         assert_eq!((chain(&known), known.is_full()), (Ok(vec!["a".into(), "b".into()]), true));
-        known.stores.iter_mut().for_each(|store| store.is_leaving = true);
+        known.stores[0].is_leaving = true;
         assert_eq!((chain(&known), known.is_full()), (Err(Code::Unavailable), false));
     }
 

@@ -29,7 +29,7 @@ pub use members::{MEMBER_TIMEOUT, MemberReport, Members};
 pub use naming::{Naming, PathRecord, PathReport};
 pub use placement::{Key, Store, key_of, missing, ranked};
 pub use record::{Holders, ReplicaRecord, later, merged, newest};
-pub use repair::{Order, Renewal, Repair, repair, required_replicas, surplus};
+pub use repair::{Order, Renewal, Repair, repair, required_replicas, surplus, write_quorum};
 pub use space::{Capacity, capacity};
 pub use stripes::{Stripes, WIDTH, WIDTH_MAX};
 

@@ -42,6 +42,14 @@ pub fn required_replicas(replicas: usize, staying: usize) -> usize {
     replicas.min(staying).max(usize::from(!planted(Fault::DrainToZero)))
 }
 
+/// The default number of replicas without which a write is not acknowledged, in a cluster of
+/// `stores` that are not being drained. Two stores continue with one replica while one is down,
+/// but not while it `may_be_registering`.
+pub fn write_quorum(replicas: usize, stores: usize, may_be_registering: bool) -> usize {
+    let is_redundant = stores > 2 || stores == 2 && may_be_registering;
+    if is_redundant { replicas.min(2) } else { 1 }
+}
+
 /// Plans the repair of an item that should have `replicas` replicas.
 pub fn repair(
     stores: &[Store],

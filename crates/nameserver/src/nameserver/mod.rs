@@ -51,6 +51,7 @@ pub mod op;
 mod removals;
 pub mod replies;
 pub mod resolve;
+pub mod second_copy;
 #[doc(hidden)]
 pub mod session;
 #[doc(hidden)]
@@ -306,10 +307,11 @@ impl NameServer {
         self.state.inspect().absences.has_returned_since(sid, since)
     }
 
-    /// Returns when every change acknowledged so far is durable.
+    /// Returns when every change acknowledged so far is durable, also in the [`second_copy`].
     pub async fn flush_for(&self, caller: &Caller) -> Result<()> {
         self.state.may_read(caller)?;
-        self.state.commit_work(Work::Flush).await.map(drop)
+        self.state.flush().await?;
+        Box::pin(second_copy::for_flush(self)).await
     }
 
     /// Runs work that waits for a disk or a database on a blocking thread.

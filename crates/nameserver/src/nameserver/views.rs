@@ -287,6 +287,7 @@ impl MetaStore for StoreWithViews {
 
     forward! {
         fn check_available() -> Result<()>;
+        fn standbys() -> crate::storage::metadata::Standbys;
         fn probe_commit() -> Result<()>;
         fn epoch() -> Result<u16>;
         fn raise_epoch() -> Result<u16>;

@@ -6,6 +6,7 @@ use crate::nameserver::data::guards::LeaseGuard;
 use crate::nameserver::data::stream::{UploadStream, UploadedData};
 use crate::nameserver::data::write::FileChange;
 use crate::nameserver::op::{Commit, MakeFile, Precondition, target_changed};
+use crate::nameserver::second_copy;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use dfs_core::access::{EXEC, Privilege, WRITE};
@@ -291,6 +292,9 @@ impl Paths {
         };
         let stored = self.server.writer.store(lease, uploaded.guard, change, path.as_ref()).await?;
         debug_assert_eq!(stored.kind, Kind::File);
+        if !self.own {
+            Box::pin(second_copy::for_program(&self.server)).await?;
+        }
         Ok(stored)
     }
 }

@@ -9,6 +9,7 @@ use crate::nameserver::data::write::TransactionError;
 use crate::nameserver::old_paths::Location;
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
 use crate::nameserver::resolve::Context;
+use crate::nameserver::second_copy;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
@@ -133,7 +134,8 @@ impl Paths {
         let TransactionParts { conditions, changes, .. } = gathered;
         let transaction = self.assemble(&session, conditions, changes).await?;
         match self.server.writer.transact(&session, upload, transaction.clone()).await {
-            Ok(bound) => Ok(bound),
+            Ok(bound) if transaction.changes.is_empty() => Ok(bound),
+            Ok(bound) => Box::pin(second_copy::for_program(&self.server)).await.map(|()| bound),
             Err(failed) => Err(self.describe_failure(user, parts, &transaction, failed).await),
         }
     }

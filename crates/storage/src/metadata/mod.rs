@@ -36,7 +36,7 @@ pub use before_commit::BeforeCommit;
 pub use cached::CachedStore;
 pub use logged::LoggedStore;
 pub use memory::MemoryStore;
-pub use postgres::{Divergence, PostgresControl, PostgresStore, redact};
+pub use postgres::{Divergence, PostgresControl, PostgresStore, PostgresUrl, Standbys, redact};
 pub use rows::{
     COOKIES_PER_HASH, Dentry, Inode, LostRow, Record, Reference, Row, SessionRow, Stripe,
     cookie_base,
@@ -117,6 +117,10 @@ pub trait MetaStore: Read + Send + Sync {
     /// Fails with `Retry` while other calls would wait for a database server. Never blocks.
     fn check_available(&self) -> Result<()> {
         Ok(())
+    }
+    /// What other servers have of the commits, as of the last second. Never blocks.
+    fn standbys(&self) -> Standbys {
+        Standbys::None
     }
     /// Fails or blocks as a commit would, but changes no row and keeps the position.
     #[doc(hidden)]

@@ -25,6 +25,9 @@ pub const AUTHENTICATION_REQUIRED: &str = "authentication_required";
 pub const MEMBERS_RESTORED: &str = "members_restored";
 /// 1 once a server that records the lookups of sessions has started.
 pub const RECORDS_LOOKUPS: &str = "records_lookups";
+/// The last leader epoch in which the file stores had a copy of all groups of inodes that are not
+/// marked as changed. `u64::MAX` if their copy is of another history.
+pub const COPIED_EPOCH: &str = "copied_epoch";
 /// The last leader epoch that kept path records.
 pub const NAMED_EPOCH: &str = "named_epoch";
 /// Replica versions up to this one may have been named without a path record.

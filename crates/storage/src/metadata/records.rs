@@ -42,6 +42,8 @@ pub enum Table {
     View = b'V',
     /// The one [`Totals`].
     Totals = b'Z',
+    /// The groups of inodes whose copy in the file stores is outdated, by round and group.
+    ChangedGroup = b'c',
     /// The IDs of the [`Removal`]s in each directory, by the hash of their names.
     RemovalIn = b'd',
     /// Inodes whose final rows the trash may no longer need, each with a unique number.

@@ -8,7 +8,7 @@ use crate::nameserver::locks::leases::{self, guard};
 use crate::nameserver::locks::record::{self, held_to};
 use crate::nameserver::locks::request::LeaseRequest;
 use crate::nameserver::mutation::Applied;
-use crate::nameserver::{Caller, op};
+use crate::nameserver::{Caller, op, second_copy};
 use dfs_core::attr::{NewMode, SetTime};
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::grant::Mode;
@@ -47,7 +47,7 @@ fn content_rep(found: Found) -> ContentRep {
 fn commit_rep(applied: &Applied, roomy: bool) -> CommitRep {
     let (mark, outcome) = (Some(mark_of(applied)), &applied.outcome);
     let (attr, dir) = (attr_of(&outcome.object), attr_of(&outcome.dir));
-    CommitRep { fail: None, mark, attr, dir, roomy, content_ver: 0, dir_mark: None }
+    CommitRep { fail: None, mark, attr, dir, roomy, ..CommitRep::default() }
 }
 
 /// The range of a request; all bytes if it is unset.
@@ -141,6 +141,8 @@ impl Services {
             later: req.later,
             trusted: false,
         };
+        // A deferred create alone is not an fsync.
+        let is_fsync = !req.later && (!req.attrs_only || req.create.is_none());
         let wanted_dir = Some(req.wanted_dir).filter(|dir| *dir != 0 && req.create.is_none());
         let change = match req.create {
             None => FileChange::Update(commit),
@@ -159,20 +161,35 @@ impl Services {
             }
         };
         let commit = MountCommit { grant, change, upload: req.upload_ver, release: req.release };
-        let sid = caller.sid;
-        let (applied, roomy) = match req.pack_crc {
-            None => self.server.writer.commit(&caller, commit).await?,
-            Some(_) => {
-                let (writer, uploads) = (self.server.writer.clone(), self.server.uploads.clone());
-                Packer { writer, uploads, objects: self.server.objects.clone() }
-                    .commit(caller.clone(), commit)
-                    .await?
-            }
-        };
+        let (applied, roomy) = self.apply_commit(&caller, commit, req.pack_crc.is_some()).await?;
         if !req.is_partial {
-            self.server.leases.saved(sid, grant);
+            self.server.leases.saved(caller.sid, grant);
         }
-        Ok(self.with_directory(commit_rep(&applied, roomy), &caller, wanted_dir))
+        let needs_flush = is_fsync && !Box::pin(self.await_copy(req.may_need_flush)).await?;
+        let reply = CommitRep { needs_flush, ..commit_rep(&applied, roomy) };
+        Ok(self.with_directory(reply, &caller, wanted_dir))
+    }
+
+    async fn apply_commit(
+        &self,
+        caller: &Caller,
+        commit: MountCommit,
+        is_packed: bool,
+    ) -> Result<(Applied, bool)> {
+        if !is_packed {
+            return self.server.writer.commit(caller, commit).await;
+        }
+        let (writer, uploads) = (self.server.writer.clone(), self.server.uploads.clone());
+        let packer = Packer { writer, uploads, objects: self.server.objects.clone() };
+        packer.commit(caller.clone(), commit).await
+    }
+
+    /// Returns whether the commits so far are on a second disk.
+    async fn await_copy(&self, may_need_flush: bool) -> Result<bool> {
+        match may_need_flush {
+            true => Ok(second_copy::for_commit(&self.server).await),
+            false => second_copy::until_done(&self.server).await.map(|()| true),
+        }
     }
 
     /// Adds the attributes of `CommitReq.wanted_dir` to a reply, if they can be promised.
@@ -240,6 +257,9 @@ impl Services {
         // The commit has happened, so a failed read must not fail the call.
         let row = self.server.store.inode_before_commit(ino).ok().flatten();
         let content_ver = row.map_or(0, |row| row.attr.content_ver);
+        if req.durable {
+            Box::pin(second_copy::until_done(&self.server)).await?;
+        }
         Ok(CommitRep { content_ver, ..commit_rep(&applied, self.server.mutator.has_ample_space()) })
     }
 

@@ -8,6 +8,7 @@ use crate::cluster::rebuild;
 use crate::gc::QUARANTINE_RETENTION;
 use crate::maintenance::bucket::{Action, Source};
 use crate::nameserver::RootDir;
+use crate::nameserver::committer::CopyPolicy;
 use clap::{Args, Parser, Subcommand};
 use dfs_core::FsError;
 use dfs_core::access::Credentials;
@@ -51,6 +52,10 @@ struct Storage {
     /// strict: reply after the flush; relaxed: flush within 10 ms and on every fsync
     #[arg(long, value_name = "MODE", default_value = "strict")]
     durability: String,
+    /// Let fsync return before the file stores or the bucket have the metadata; the loss of one disk
+    /// can then cost about 20 s of fsynced changes
+    #[arg(long)]
+    allow_asynchronous_copy: bool,
     /// Days to keep objects that no metadata explains [default: 7]
     #[arg(long, value_name = "N")]
     quarantine_days: Option<String>,
@@ -112,13 +117,17 @@ struct ClusterArguments {
     /// Keep the metadata in postgresql://... instead of the data directory
     #[arg(long, value_name = "URL")]
     metadata: Option<String>,
+    /// Start although PostgreSQL has only asynchronous standbys, whose promotion loses fsynced changes
+    #[arg(long)]
+    allow_asynchronous_standby: bool,
     /// File stores in the complete cluster [default: 1]
     #[arg(long, value_name = "N")]
     num_file_servers: Option<String>,
     /// Replicas of each object [default: 3]
     #[arg(long, value_name = "N")]
     replicas: Option<String>,
-    /// Accept writes only while this many file stores are up and have space [default: 1]
+    /// Accept writes only while this many file stores are up and have space [default: 2 with three
+    /// or more stores, otherwise 1]
     #[arg(long, value_name = "N")]
     min_write_replicas: Option<String>,
     /// Move at most this much data per second to emptier file stores; 0: none [default: 32M]
@@ -310,7 +319,12 @@ impl Arguments {
             (root.uid, root.gid) = owner("--root-owner", user)?;
         }
         let threads = optional(&network.threads, |n| number("--threads", 1024, n))?;
+        let copy = CopyPolicy {
+            is_synchronous: !storage.allow_asynchronous_copy,
+            allows_asynchronous_standby: cluster.allow_asynchronous_standby,
+        };
         Ok(Options {
+            copy,
             cluster: cluster.into_cluster(network.advertise)?,
             bucket: bucket.into_options()?,
             import: storage.import,

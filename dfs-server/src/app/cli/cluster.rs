@@ -80,7 +80,7 @@ impl Cluster {
             "metadata" => self.metadata = Some(value.to_owned()),
             "num-file-servers" => self.plan.stores = count()?,
             "replicas" => self.plan.replicas = count()?,
-            "min-write-replicas" => self.plan.min_write_replicas = count()?,
+            "min-write-replicas" => self.plan.min_write_replicas = Some(count()?),
             "rebalance-rate" => self.plan.rebalance_rate = rate(value)?,
             "stripe-width" => self.plan.stripes.width = width(count()?)?,
             "stripe-unit" => self.plan.stripes.unit = unit(value)?,

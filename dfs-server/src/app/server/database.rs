@@ -4,11 +4,14 @@ use super::bucket::Connection;
 use super::fitness::Fitness;
 use super::{DRAIN, election, extend_start};
 use crate::app::cli::Options;
-use crate::auth::requirement;
+use crate::auth::{Authentication, requirement};
 use crate::coordination::Oracle;
 use crate::identity::{IdentityRecords, RecordedIdentities};
 use crate::maintenance::moving;
-use crate::storage::metadata::{Divergence, PostgresControl, PostgresStore};
+use crate::storage::datadir;
+use crate::storage::metadata::{
+    Divergence, MetaStore, PostgresControl, PostgresStore, PostgresUrl, Standbys,
+};
 use crate::storage::objects::ObjectStore;
 use crate::tasks::Tasks;
 use anyhow::Result;
@@ -31,6 +34,13 @@ pub fn runtime(options: &Options) -> Result<(Runtime, usize)> {
     Ok((builder.enable_all().build()?, 1))
 }
 
+/// With authentication, the database has the member list, and file data that TLS protects elsewhere.
+pub fn url_of(text: &str, options: &Options) -> Result<PostgresUrl> {
+    let is_confidential =
+        options.authentication != Authentication::Disabled || datadir::is_secured(&options.data)?;
+    Ok(PostgresUrl { text: text.into(), is_confidential })
+}
+
 /// Waits until the database accepts this server. A standby thus reports a wrong password, a
 /// wrong database or missing privileges now rather than at a failover, and a server that cannot
 /// reach the database does not take the lead.
@@ -39,18 +49,25 @@ pub async fn wait_until_available(
     objects: &ObjectStore,
     bucket: &mut Option<Connection>,
 ) -> Result<Fitness> {
-    let Some(url) = options.cluster.metadata.clone() else { return Ok(Fitness::default()) };
+    let Some(url) = &options.cluster.metadata else { return Ok(Fitness::default()) };
+    let url = url_of(url, options)?;
     // Before the database: a leader records an identity only after it has created the tables.
     let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
     let (data, authentication) = (options.data.clone(), options.authentication);
     let open = move || {
-        let store = PostgresStore::open_to_lead(&url)?;
+        let store = PostgresStore::open_to_lead(url)?;
         moving::check_not_moved(&store)?;
         requirement::check(&store, &data, authentication)?;
         recorded.verify(&store, abandon).map(|_| store)
     };
     let opened = extend_start(dfs_threads::spawn_blocking(open));
     let store = Box::pin(election::listed_while(options, opened)).await??;
+    anyhow::ensure!(
+        store.standbys() != Standbys::Asynchronous || options.copy.allows_asynchronous_standby,
+        "PostgreSQL has a standby for which commits do not wait, so its promotion would lose \
+         fsynced changes\nhint: set synchronous_standby_names in PostgreSQL, or accept that loss \
+         with --allow-asynchronous-standby"
+    );
     if Connection::check(bucket.as_ref(), &store).is_err() {
         // The leader may have created the volume since it was read.
         Box::pin(Connection::refresh(bucket)).await?;
@@ -69,7 +86,7 @@ async fn recorded(options: &Options, objects: &ObjectStore) -> RecordedIdentitie
 
 /// Opens the database, and restarts or ends the process if the database ever diverges from it.
 pub fn open(
-    url: &str,
+    url: PostgresUrl,
     has_standbys: bool,
     watched: &Fitness,
     tasks: &Tasks,

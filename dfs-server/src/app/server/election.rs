@@ -187,6 +187,8 @@ async fn win_election(
         Box::pin(listed_while(options, fitness.until(true))).await;
         let zookeeper = Arc::new(zookeeper(cluster).await);
         *candidacy.0.lock() = Arc::downgrade(&zookeeper);
+        let key = fitness.standby_store().and_then(|store| store.cookie_key());
+        Box::pin(authenticate(&zookeeper, data.path(), key)).await;
         Box::pin(record_address(&zookeeper, &service)).await;
         let led = tokio::select! {
             led = zookeeper.lead(&service, &host, stands_by) => led,
@@ -226,6 +228,28 @@ async fn win_election(
     }
 }
 
+/// With authentication, logs in to ZooKeeper with two secrets: the key of the CA, and that of the
+/// file system if there is one. Either is enough, so the path outlives the loss of the other.
+async fn authenticate(zookeeper: &ZooKeeper, data: &Path, key: Option<[u8; 16]>) {
+    let Some(authority) = failover::authority_key(data) else { return };
+    for secret in [Some(authority), key.map(Vec::from)].into_iter().flatten() {
+        if let Err(error) = Box::pin(zookeeper.authenticate(&secret)).await {
+            tracing::warn!(%error, "cannot log in to ZooKeeper");
+        }
+    }
+}
+
+/// With authentication, closes the path to all who have neither secret of this leader.
+pub async fn protect_path(leading: &Leadership, server: &NameServer, data: &DataDir) -> Result<()> {
+    if let Oracle::Shared(zookeeper) = &leading.oracle
+        && data.is_secured()?
+    {
+        authenticate(zookeeper, data.path(), Some(server.cookie_key())).await;
+        zookeeper.restrict().await?;
+    }
+    Ok(())
+}
+
 /// Adds this server to the name servers that a login covers and that health names. A standby
 /// repeats this, because another one may overwrite the list.
 async fn record_address(zookeeper: &Arc<ZooKeeper>, own: &str) {
@@ -260,7 +284,9 @@ pub(super) async fn listed_while<T>(options: &Options, wait: impl Future<Output 
     let list = async {
         if let Some(cluster) = &options.cluster.oracle {
             sleep(REFRESH).await;
-            record_address(&Arc::new(zookeeper(cluster).await), &address(options)).await;
+            let zookeeper = Arc::new(zookeeper(cluster).await);
+            authenticate(&zookeeper, &options.data, None).await;
+            record_address(&zookeeper, &address(options)).await;
         }
         pending::<Infallible>().await
     };

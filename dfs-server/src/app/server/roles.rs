@@ -12,6 +12,7 @@ use crate::clock::SystemClock;
 use crate::cluster::{Cluster, Replicas};
 use crate::metrics;
 use crate::nameserver::NameServer;
+use crate::nameserver::committer::CopyPolicy;
 use crate::storage::datadir::DataDir;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::{FileStore, LeaderDiscovery, Peers, ReplicaIndex, Reporter};
@@ -125,6 +126,13 @@ async fn keep_certified(joined: Arc<StoreIdentity>, store: Arc<FileStore>) {
 
 fn has_own_store(options: &Options) -> bool {
     options.cluster.role == Role::All && options.bucket.is_none()
+}
+
+/// The operator's choice, for the second place that this deployment has.
+pub fn copy_policy(options: &Options) -> CopyPolicy {
+    let plan = options.cluster.plan;
+    let has_second_place = options.bucket.is_some() || plan.is_shared && plan.replicas > 1;
+    CopyPolicy { is_synchronous: options.copy.is_synchronous && has_second_place, ..options.copy }
 }
 
 /// The replica map that a leader starts with.

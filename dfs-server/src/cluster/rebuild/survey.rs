@@ -1,6 +1,6 @@
 //! Discovers all file stores of a file system from some of them, and lists what they hold.
 
-use crate::cluster::records::{RECORDS, place_of};
+use crate::cluster::records::{LOG_GROUP, RECORDS, place_of};
 use crate::storage::metadata::{self, Batch};
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::{Peers, part_of};
@@ -193,15 +193,27 @@ impl Survey {
         lines
     }
 
-    /// The inode groups that have records, the most recently written last: if two records claim
-    /// one name, the later one is right.
-    pub fn groups(&self) -> Vec<u64> {
-        let mut groups: Vec<_> = self.records.keys().copied().collect();
-        groups.sort_by_key(|group| {
-            let newest = self.records[group].iter().rev().find(|(_, record)| record.is_complete());
-            newest.map(|(version, _)| *version)
-        });
-        groups
+    /// The version of each group's newest complete record; 0 if it has only parts of records.
+    pub fn newest_versions(&self) -> BTreeMap<u64, u64> {
+        let newest = |all: &BTreeMap<u64, Record>| {
+            let complete = all.iter().rev().find(|(_, record)| record.is_complete());
+            complete.map_or(0, |(version, _)| *version)
+        };
+        let groups = self.records.iter().filter(|(group, _)| **group != LOG_GROUP);
+        groups.map(|(group, all)| (*group, newest(all))).collect()
+    }
+
+    /// The versions and groups of those records and of all segments, in the order in which they
+    /// were written: if two claim one name, the later one is right.
+    pub fn in_order(&self) -> BTreeSet<(u64, u64)> {
+        let segments = self.records.get(&LOG_GROUP).into_iter().flat_map(BTreeMap::keys);
+        let records = self.newest_versions().into_iter().map(|(group, version)| (version, group));
+        records.chain(segments.map(|version| (*version, LOG_GROUP))).collect()
+    }
+
+    /// A segment of the log, if all its parts exist.
+    pub fn segment(&self, version: u64) -> Option<&Record> {
+        self.records.get(&LOG_GROUP)?.get(&version).filter(|segment| segment.is_complete())
     }
 
     /// The records of a group of which all parts exist, newest first.

@@ -10,7 +10,7 @@ use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::number_names::{DATABASE_HOME, HOME, MEMBERS_RESTORED, MOVED};
 use crate::storage::metadata::{
-    self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore,
+    self, Batch, Durability, MetaStore, PostgresStore, PostgresUrl, Read, SqliteStore,
 };
 use crate::storage::offline::{mark, mark_directory, open_unused};
 use dfs_core::data_dir::{LOCK, LOST_FOUND};
@@ -41,7 +41,8 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
     if found.inodes == 0 {
         return Err(no_file_system(data.path()));
     }
-    let target = PostgresStore::open(url)?;
+    let target =
+        PostgresStore::open(PostgresUrl { text: url.into(), is_confidential: data.is_secured()? })?;
     let there = target.recover()?;
     // An earlier run may have been interrupted after its commit.
     let is_copied = !was_moved

@@ -89,9 +89,17 @@ async fn lost_replicas_are_restored_and_names_outlive_the_name_server() {
 }
 
 /// The files of a store's objects.
+/// Whether the name is that of a part of the copy of the metadata.
+fn is_metadata(name: &str) -> bool {
+    let ino = name.split_once('.').and_then(|(ino, _)| ino.parse::<u64>().ok());
+    ino.is_some_and(|ino| ino >> 61 == 1)
+}
+
+/// The objects with file data.
 fn object_files(dir: &Path) -> Vec<PathBuf> {
-    let below = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let below = below.filter(|path| !path.ends_with("identity"));
+    let below = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
+    let is_other = |name: &str| ["identity", "tmp"].contains(&name) || is_metadata(name);
+    let below = below.filter(|it| !is_other(it.file_name().to_str().unwrap())).map(|it| it.path());
     below.flat_map(|path| if path.is_dir() { object_files(&path) } else { vec![path] }).collect()
 }
 
@@ -120,7 +128,8 @@ async fn corrupt_replica_is_repaired_and_a_drained_store_is_emptied() {
     let others = stores.iter().filter(|store| store.address != place.stores[1]);
     for store in others {
         assert!(get(&store.address, "/f").await.unwrap().1 == written);
-        assert_eq!(store.listed().await.len(), 2, "the file and its object");
+        let listed = store.listed().await.into_iter().filter(|copy| !is_metadata(&copy.name));
+        assert_eq!(listed.count(), 2, "the file and its object");
     }
     let again = put(&names, "/g", b"x").await;
     assert!(!again.stores.contains(&place.stores[1]));

@@ -8,7 +8,7 @@ use crate::cluster::direct::Upload;
 use crate::harness::{DEADLINE, run};
 use bytes::Bytes;
 use dfs_core::limits::CAPABILITY_TERM;
-use dfs_proto::replication::{Destination, Quorum, Replicator};
+use dfs_proto::replication::{Candidate, Quorum, Replicator};
 use dfs_proto::v1::*;
 use dfs_tls::Seal;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -219,12 +219,14 @@ fn regression_write_fails_only_if_too_few_stores_accept_it() {
         let mut upload = Upload::start(owner.names.0, header).await.unwrap();
         let UploadRep { object: name, capability, .. } = upload.reserve(1).await.unwrap();
         let header = ObjectHeader { name, capability, ..ObjectHeader::default() };
-        let refusing: Destination =
-            ("refusing".to_owned(), site.connect_to_store(None).await.unwrap().into());
-        let accepting = (site.store().to_string(), owner.store.0.into());
-        let write = async |stores| {
+        let candidate =
+            |address: String, route| Candidate { domain: address.clone(), address, route };
+        let refusing =
+            candidate("refusing".into(), site.connect_to_store(None).await.unwrap().into());
+        let accepting = candidate(site.store().to_string(), owner.store.0.into());
+        let write = async |stores: Vec<Candidate>| {
             let (quorum, data) = (Quorum { wanted: 2, least: 1 }, Bytes::from_static(b"x"));
-            let written = Replicator::default().write(stores, quorum, header.clone(), data).await;
+            let written = Replicator::default().write(&stores, quorum, header.clone(), data).await;
             written.map_err(|error| error.code)
         };
         assert_eq!(write(vec![refusing.clone()]).await, Err(dfs_core::Code::NotPermitted));

@@ -94,7 +94,7 @@ impl Committer {
         }
     }
 
-    /// As [`commit`](Self::commit). False: an earlier commit, if any, left nothing to do.
+    /// As [`commit`](Self::commit). False: a caller that needs durability must still flush.
     pub(crate) async fn commit_for(
         self: &Arc<Self>,
         file: &Arc<File>,
@@ -188,8 +188,8 @@ impl Committer {
     }
 
     /// Commits what is unsaved: in several parts if it does not fit into one message, and again
-    /// after the lease was lost and recovered. Returns whether there was something to commit: an
-    /// earlier commit may have taken it.
+    /// after the lease was lost and recovered. Returns whether a commit has met the purpose: an
+    /// earlier one may have taken the work, or the server may ask for a flush.
     async fn commit_until_clean(
         self: &Arc<Self>,
         file: &Arc<File>,
@@ -228,7 +228,7 @@ impl Committer {
             file.lock().leaving = matches!(purpose, CommitPurpose::Return);
             let session = self.services.client.session.identity();
             let sent = self.send(file, &job, purpose).await;
-            if let Ok((attr, extents)) = &sent {
+            if let Ok((attr, extents, _)) = &sent {
                 self.committed(file, &job, attr, extents).await;
                 job.attached.take().into_iter().for_each(Slot::complete);
             }
@@ -236,9 +236,10 @@ impl Committer {
             file.lock().is_sending = false;
             file.changed.notify_waiters();
             match sent {
-                Ok(_) => match job.rest {
+                Ok((.., needs_flush)) => match job.rest {
                     Some(rest) => from = rest,
-                    None => return Ok(true),
+                    // Attributes alone may have travelled with a deferred create, which does not wait.
+                    None => return Ok(job.content && !needs_flush),
                 },
                 Err(e) if e.code == Code::Fenced => {
                     self.services.dispatcher.step(file, Event::Revoked(job.held.fence));
@@ -332,13 +333,13 @@ impl Committer {
         Ok(Some(job))
     }
 
-    /// Uploads, then commits. Returns the new attributes and the changed extents.
+    /// Uploads, then commits. Returns the new attributes, the changed extents and `needs_flush`.
     async fn send(
         &self,
         file: &Arc<File>,
         job: &Job,
         purpose: &CommitPurpose,
-    ) -> Result<(Attr, Vec<Extent>)> {
+    ) -> Result<(Attr, Vec<Extent>, bool)> {
         let uploads = job.pieces.iter().any(|piece| matches!(piece, Piece::Object(_)));
         // While the create is in flight, the file's attributes would cost a request.
         let stripes = if uploads { self.uploader.stripes_of(file.ino).await } else { None };
@@ -362,7 +363,7 @@ impl Committer {
         upload_ver: u64,
         stripes: Option<Stripes>,
         purpose: &CommitPurpose,
-    ) -> Result<(Attr, Vec<Extent>)> {
+    ) -> Result<(Attr, Vec<Extent>, bool)> {
         let refusal = self.services.files.refusals.lock().get(&file.ino).cloned();
         let is_discarded = |state: &State| state.unlinked && state.open == 0;
         if let Some(refusal) = refusal.filter(|_| is_discarded(&file.lock())) {
@@ -391,6 +392,7 @@ impl Committer {
             attrs_only: !job.content,
             release: matches!(purpose, CommitPurpose::Return),
             later: !matches!(purpose, CommitPurpose::Sync),
+            may_need_flush: true,
             create: None,
             is_partial: job.rest.is_some(),
             pack_crc: job.attached.as_ref().map(|_| convert::inline_crc(&extents)),
@@ -407,7 +409,7 @@ impl Committer {
             }
             other => other?,
         };
-        Ok((convert::need_attr(reply.attr)?, extents))
+        Ok((convert::need_attr(reply.attr)?, extents, reply.needs_flush))
     }
 
     /// Handles a base version that changed under our lease. If an earlier commit had an unknown

@@ -244,7 +244,7 @@ impl Opener {
         self.services.client.pending.report(ino, fh, newest)
     }
 
-    /// Commits for a close or fsync. Returns whether a commit was needed.
+    /// Commits for a close or fsync. Returns whether a commit has met the purpose.
     async fn commit_handle(&self, fh: u64, purpose: CommitPurpose) -> Result<bool> {
         let handle = self.services.files.handles.get(fh)?;
         if !handle.flags.write && !handle.file.lock().has_work() {

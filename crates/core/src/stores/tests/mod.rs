@@ -80,3 +80,12 @@ fn deposed_leader_removes_nothing() {
     steps.extend([Step::Commit(0), Step::Deliver(0), Step::Deliver(0), Step::Deliver(0)]);
     run(&steps);
 }
+
+#[test]
+fn writes_need_two_replicas_from_three_stores_on() {
+    let quorums =
+        |replicas, is_early| [1, 2, 3, 9].map(|it| super::write_quorum(replicas, it, is_early));
+    assert_eq!(quorums(3, false), [1, 1, 2, 2]);
+    assert_eq!(quorums(2, true), [1, 2, 2, 2]);
+    assert_eq!(quorums(1, true), [1; 4]);
+}

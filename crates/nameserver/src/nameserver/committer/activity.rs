@@ -1,6 +1,8 @@
 //! Tells the garbage collector when there is work, so that an idle server stays asleep.
 
 use super::change_log::ChangeLog;
+use super::changed_groups::ChangedGroups;
+use super::copy_progress::CopyProgress;
 use super::feed::Feed;
 use crate::outcomes::Outcomes;
 use crate::storage::metadata::Batch;
@@ -36,8 +38,6 @@ pub struct Activity {
     garbage: AtomicBool,
     /// An audit is wanted soon.
     audit: AtomicBool,
-    /// The member list has changed since it was last copied to the file stores.
-    members: AtomicBool,
     /// The number of requests for space; the collector is the only receiver.
     requested: watch::Sender<u64>,
     /// The number of those requests that the collector has served.
@@ -49,9 +49,12 @@ pub struct Activity {
     /// The objects whose reference counts have changed; `None` if that is not known.
     recounted: Mutex<Option<Vec<ObjectName>>>,
     wake: Notify,
-    /// The rows for the copy of the metadata in a bucket.
-    #[doc(hidden)]
+    /// The rows for the copy of the metadata in a bucket or in the file stores.
     pub changes: ChangeLog,
+    /// How far that copy has come.
+    pub copy: CopyProgress,
+    /// What the file stores need a new record of.
+    pub groups: ChangedGroups,
     /// How commits and background tasks have fared.
     #[doc(hidden)]
     pub outcomes: Outcomes,
@@ -63,6 +66,7 @@ impl Activity {
     /// Records a committed batch.
     pub(crate) fn committed(&self, batch: &Batch) {
         self.changes.record(batch);
+        self.groups.committed(batch);
         if !batch.inodes.is_empty() || !batch.stripes.is_empty() {
             self.set(&self.changed);
         }
@@ -143,18 +147,6 @@ impl Activity {
     /// Ends the wait of the first `count` requests for space.
     pub fn serve_space_requests(&self, count: u64) {
         self.served.send_replace(count);
-    }
-
-    /// Records a change of the member list.
-    #[doc(hidden)]
-    pub fn note_members_changed(&self) {
-        self.members.store(true, Ordering::Release);
-    }
-
-    /// Whether the member list has changed since the last call.
-    #[doc(hidden)]
-    pub fn take_members_changed(&self) -> bool {
-        self.members.swap(false, Ordering::AcqRel)
     }
 
     /// Whether an audit was requested since the last call.

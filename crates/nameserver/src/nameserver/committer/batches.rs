@@ -78,6 +78,7 @@ impl Batches {
         let durable =
             !batch.numbers.is_empty() || group.iter().any(|job| self.is_durable(&job.work));
         self.setup.numbers.add_content_end(&mut batch);
+        self.setup.activity.groups.mark(&mut batch);
         let committed = results.and_then(|results| self.store(&batch, durable).map(|()| results));
         self.recorder.end(&self.setup, committed.is_ok().then_some(&batch));
         if committed.is_ok() {

@@ -1,4 +1,5 @@
-//! Collects the committed rows that the copy of the metadata in a bucket lacks.
+//! Collects the committed rows that the copy of the metadata in a bucket or in the file stores
+//! lacks.
 
 use crate::storage::metadata::records::{OVERHEAD, Table};
 use crate::storage::metadata::{Batch, Stripe};
@@ -17,6 +18,16 @@ const EXTENT_BYTES: u64 = 64;
 /// The records that only users change.
 const USER_TABLES: [Table; 4] = [Table::Settings, Table::Quota, Table::Schedule, Table::Member];
 
+/// The rows that a copy has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scope {
+    /// All that a backup has.
+    #[default]
+    All,
+    /// The present files and directories, and the members.
+    Tree,
+}
+
 /// The last state of each changed row. Sessions are left out, as in every copy of the metadata.
 #[derive(Debug, Default)]
 pub struct Changes {
@@ -27,6 +38,9 @@ pub struct Changes {
     pub erases: bool,
     /// The time of the first change by a user; `None` if there is only the server's bookkeeping.
     pub since: Option<Instant>,
+    /// Counts the commits of users. It starts at 1, which stands for those of earlier servers.
+    pub position: u64,
+    scope: Scope,
     bytes: u64,
 }
 
@@ -38,8 +52,13 @@ pub struct ChangeLog {
 }
 
 impl ChangeLog {
-    pub fn start(&self) {
-        self.changes.lock().get_or_insert_default();
+    pub fn start(&self, scope: Scope) {
+        self.changes.lock().get_or_insert(Changes { position: 1, scope, ..Changes::default() });
+    }
+
+    /// See [`Changes::position`]; 0 if there is no copy.
+    pub fn position(&self) -> u64 {
+        self.changes.lock().as_ref().map_or(0, |changes| changes.position)
     }
 
     pub(super) fn record(&self, batch: &Batch) {
@@ -47,10 +66,11 @@ impl ChangeLog {
         let was_due = (changes.since.is_some(), changes.bytes >= FULL_BYTES);
         changes.add(batch);
         if changes.bytes > BYTES_MAX {
-            *changes = Changes { follows_gap: true, since: changes.since, ..Changes::default() };
+            *changes = Changes { follows_gap: true, since: changes.since, ..changes.next() };
         }
-        if changes.since.is_none() && is_by_user(batch) {
-            changes.since = Some(Instant::now());
+        if is_by_user(batch) {
+            changes.since.get_or_insert_with(Instant::now);
+            changes.position += 1;
         }
         if was_due != (changes.since.is_some(), changes.bytes >= FULL_BYTES) {
             self.wake.notify_one();
@@ -72,7 +92,8 @@ impl ChangeLog {
     }
 
     pub fn take(&self) -> Changes {
-        self.changes.lock().as_mut().map(std::mem::take).unwrap_or_default()
+        let take = |changes: &mut Changes| std::mem::replace(changes, changes.next());
+        self.changes.lock().as_mut().map(take).unwrap_or_default()
     }
 
     /// See [`Changes::since`].
@@ -104,6 +125,11 @@ fn is_by_user(batch: &Batch) -> bool {
 }
 
 impl Changes {
+    /// The empty changes that follow these.
+    fn next(&self) -> Changes {
+        Changes { position: self.position, scope: self.scope, ..Changes::default() }
+    }
+
     fn add(&mut self, batch: &Batch) {
         let (rows, bytes) = (&mut self.rows, &mut self.bytes);
         let value_len = |value: &Vec<u8>| value.len() as u64;
@@ -111,18 +137,22 @@ impl Changes {
             |stripe: &Stripe| stripe.iter().map(|it| Extent::inline_len(it) + EXTENT_BYTES).sum();
         merge(&mut rows.inodes, &batch.inodes, bytes, |_| 0);
         merge(&mut rows.dentries, &batch.dentries, bytes, |_| 0);
-        merge(&mut rows.counts, &batch.counts, bytes, |_| 0);
         merge(&mut rows.xattrs, &batch.xattrs, bytes, value_len);
-        merge(&mut rows.records, &batch.records, bytes, value_len);
         merge(&mut rows.stripes, &batch.stripes, bytes, stripe_len);
+        if self.scope == Scope::Tree {
+            let members = batch.records.iter().filter(|(key, _)| Table::Member.has(key));
+            return merge(&mut rows.records, members, bytes, value_len);
+        }
+        merge(&mut rows.counts, &batch.counts, bytes, |_| 0);
+        merge(&mut rows.records, &batch.records, bytes, value_len);
         rows.numbers.extend(batch.numbers.clone());
     }
 }
 
 /// Replaces rows with later ones, and maintains their estimated size.
-fn merge<K: Ord + Clone, V: Clone>(
+fn merge<'a, K: Ord + Clone + 'a, V: Clone + 'a>(
     rows: &mut BTreeMap<K, Option<V>>,
-    later: &BTreeMap<K, Option<V>>,
+    later: impl IntoIterator<Item = (&'a K, &'a Option<V>)>,
     bytes: &mut u64,
     len: impl Fn(&V) -> u64,
 ) {
@@ -136,7 +166,7 @@ fn merge<K: Ord + Clone, V: Clone>(
 #[test]
 fn rewritten_row_counts_once_and_too_many_changes_leave_a_gap() {
     let (log, mut batch) = (ChangeLog::default(), Batch::default());
-    log.start();
+    log.start(Scope::All);
     batch.records.insert(Table::Era.key(&[0]), Some(vec![0; FULL_BYTES as usize / 2]));
     (0..3).for_each(|_| log.record(&batch));
     assert_eq!((log.is_full(), log.since()), (false, None));
@@ -145,4 +175,5 @@ fn rewritten_row_counts_once_and_too_many_changes_leave_a_gap() {
     assert!(log.is_full() && log.since().is_some());
     let changes = log.take();
     assert!(changes.follows_gap && changes.rows.is_empty() && !log.take().follows_gap);
+    assert_eq!((changes.position, log.position()), (2, 2));
 }

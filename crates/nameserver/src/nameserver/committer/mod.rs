@@ -13,6 +13,8 @@ pub mod activity;
 mod batches;
 mod capture;
 mod change_log;
+pub mod changed_groups;
+mod copy_progress;
 mod counts;
 mod diff;
 pub(crate) mod feed;
@@ -36,6 +38,8 @@ use activity::Activity;
 #[doc(hidden)]
 pub use activity::Garbage;
 use batches::Batches;
+pub use change_log::Scope;
+pub use copy_progress::CopyPolicy;
 pub use counts::CountEdit;
 use dfs_core::access::Credentials;
 use dfs_core::quota::{Account, Limits};

@@ -126,6 +126,7 @@ impl History {
             tracing::error!("the file system is read-only: {reason}");
             FsError::new(Code::ReadOnly, reason)
         });
+        self.may_change().unwrap_or_else(|error| self.state.activity.copy.fail(error));
     }
 
     /// Fails with `ReadOnly` after [`refuse_changes`](History::refuse_changes).

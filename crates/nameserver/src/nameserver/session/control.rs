@@ -154,7 +154,8 @@ impl Sessions {
             lost: lost.into_iter().map(lost_to).map(with_lapse).collect(),
             leader_epoch: self.state.leader_epoch.into(),
             reclaim,
-            relaxed: self.state.settings.durability == Durability::Relaxed,
+            relaxed: self.state.settings.durability == Durability::Relaxed
+                || self.state.activity.copy.policy().is_synchronous,
             root_squash: self.state.settings.root_squash || squashed,
             first_version: self.state.first_version,
             starts: self.state.starts.ids.clone(),

@@ -7,6 +7,7 @@ use super::trash::select;
 use super::{Request, names_of};
 use crate::nameserver::old_paths::{joined, snapshots_named};
 use crate::nameserver::op::{Change, Condition, Expected, Transaction};
+use crate::nameserver::second_copy;
 use crate::nameserver::timeline::SnapshotKind;
 use crate::nameserver::timeline::trash::{self, Entry};
 use crate::paths::{Paths, Place, User};
@@ -347,10 +348,11 @@ impl Paths {
         let (conditions, changes, leased) = (conditions.collect(), changes.into(), BTreeSet::new());
         let transaction = Transaction { conditions, changes, leased, recent };
         let committed = self.server.writer.transact(&request.session, None, transaction).await;
-        committed.map(drop).map_err(|failed| match failed.error.code {
+        committed.map_err(|failed| match failed.error.code {
             Code::TxnConflict(_) => changed_meanwhile(),
             _ => failed.error,
-        })
+        })?;
+        Box::pin(second_copy::for_program(&self.server)).await
     }
 
     /// Restores what the latest deletion removed at or below the path, or the entry `id`. It

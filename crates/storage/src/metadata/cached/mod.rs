@@ -375,6 +375,10 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         self.store.check_available()
     }
 
+    fn standbys(&self) -> super::Standbys {
+        self.store.standbys()
+    }
+
     fn probe_commit(&self) -> Result<()> {
         self.store.probe_commit()
     }

@@ -29,7 +29,30 @@ const OWN_KEYS: &str = "host hostaddr port password passfile sslmode sslrootcert
     sslcrl sslsni keepalives_count";
 /// Parameters that are accepted and have no effect.
 const IGNORED_KEYS: &str = "application_name fallback_application_name target_session_attrs \
-    load_balance_hosts sslcompression";
+    load_balance_hosts sslcompression client_encoding krbsrvname gsslib gssdelegation";
+/// The other parameters of libpq, each with the values that ask for nothing that dfs does not do.
+const RESTRICTED_KEYS: [(&str, &[&str]); 20] = [
+    ("gssencmode", &["disable", "prefer"]),
+    ("sslcertmode", &["allow"]),
+    ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2"]),
+    ("ssl_max_protocol_version", &["TLSv1.3"]),
+    ("min_protocol_version", &["3.0"]),
+    ("max_protocol_version", &["3.0", "3.2", "latest"]),
+    ("replication", &["false", "off", "no", "0"]),
+    ("requiressl", &["0"]),
+    ("require_auth", &[]),
+    ("requirepeer", &[]),
+    ("service", &[]),
+    ("sslcrldir", &[]),
+    ("sslkeylogfile", &[]),
+    ("sslpassword", &[]),
+    ("scram_client_key", &[]),
+    ("scram_server_key", &[]),
+    ("oauth_issuer", &[]),
+    ("oauth_client_id", &[]),
+    ("oauth_client_secret", &[]),
+    ("oauth_scope", &[]),
+];
 /// Environment variables that supply defaults. None of them can select another database.
 const ENVIRONMENT: [(&str, &str); 8] = [
     ("password", "PGPASSWORD"),
@@ -43,6 +66,21 @@ const ENVIRONMENT: [(&str, &str); 8] = [
 ];
 
 type Pairs = Vec<(String, String)>;
+
+/// A connection string, and how its data must be protected. It may contain a password.
+#[derive(Clone)]
+pub struct PostgresUrl {
+    /// Either form of libpq.
+    pub text: String,
+    /// Whether another host is reached only with TLS, unless `sslmode` is set.
+    pub is_confidential: bool,
+}
+
+impl<T: AsRef<str>> From<T> for PostgresUrl {
+    fn from(text: T) -> PostgresUrl {
+        PostgresUrl { text: text.as_ref().into(), is_confidential: false }
+    }
+}
 
 /// One of the servers that a connection string lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +96,13 @@ impl Endpoint {
     pub(super) fn is_unix(&self) -> bool {
         self.ip.is_none() && self.host.starts_with('/')
     }
+
+    fn is_local(&self) -> bool {
+        match self.ip.or(self.host.parse().ok()) {
+            Some(ip) => ip.is_loopback(),
+            None => self.is_unix() || self.host == "localhost",
+        }
+    }
 }
 
 impl fmt::Display for Endpoint {
@@ -72,6 +117,8 @@ impl fmt::Display for Endpoint {
 /// A parsed connection string.
 pub(super) struct Address {
     pub endpoints: Vec<Endpoint>,
+    /// See [`PostgresUrl::is_confidential`].
+    pub is_confidential: bool,
     parameters: BTreeMap<String, String>,
     driver: Config,
 }
@@ -82,9 +129,21 @@ impl Address {
         text: &str,
         environment: impl Fn(&str) -> Option<String>,
     ) -> Result<Address> {
+        let text = text.trim();
         let url = text.strip_prefix("postgresql://").or_else(|| text.strip_prefix("postgres://"));
         let mut parameters = BTreeMap::<String, String>::new();
         for (key, value) in url.map_or_else(|| keyword_pairs(text), url_pairs)? {
+            let (key, value) = match (&*key, &*value) {
+                ("ssl", "true") | ("requiressl", "1") => ("sslmode".into(), "require".into()),
+                _ => (key, value),
+            };
+            if let Some((_, allowed)) = RESTRICTED_KEYS.iter().find(|(name, _)| *name == key)
+                && !value.is_empty()
+                && !allowed.contains(&&*value)
+            {
+                let other = if allowed.is_empty() { "" } else { " with this value" };
+                return Err(invalid(format_args!("unsupported parameter '{key}'{other}")));
+            }
             if !is_known(&key) {
                 return Err(match redact(text) == text {
                     true => invalid(format_args!("unsupported parameter '{key}'")),
@@ -108,7 +167,12 @@ impl Address {
             parameters.insert("keepalives_retries".into(), count);
         }
         let (endpoints, driver) = (endpoints(&parameters)?, driver_config(&parameters)?);
-        Ok(Address { endpoints, parameters, driver })
+        Ok(Address { endpoints, is_confidential: false, parameters, driver })
+    }
+
+    /// Whether a server must not be reached in plain text, although `sslmode` is not set.
+    pub(super) fn is_confidential_to(&self, endpoint: &Endpoint) -> bool {
+        self.is_confidential && self.get("sslmode").is_none() && !endpoint.is_local()
     }
 
     /// The value of a parameter, unless it is absent or empty.
@@ -154,8 +218,8 @@ pub(super) fn invalid(cause: impl fmt::Display) -> FsError {
 }
 
 fn is_known(key: &str) -> bool {
-    let lists = [DRIVER_KEYS, OWN_KEYS, IGNORED_KEYS];
-    lists.iter().flat_map(|list| list.split_whitespace()).any(|known| known == key)
+    let lists = [DRIVER_KEYS, OWN_KEYS, IGNORED_KEYS].into_iter().flat_map(str::split_whitespace);
+    lists.chain(RESTRICTED_KEYS.map(|(name, _)| name)).any(|known| known == key)
 }
 
 /// Parses `[USER[:PASSWORD]@][HOST[:PORT],...][/DATABASE][?KEY=VALUE&...]`.
@@ -185,7 +249,9 @@ fn url_pairs(text: &str) -> Result<Pairs> {
 /// Splits off `USER[:PASSWORD]@`. An unescaped `@`, `/` or `?` stays in the password: otherwise the
 /// rest of the password would become a host name, which errors show.
 fn split_credentials(text: &str) -> (&str, &str) {
-    let starts_query = |at: &usize| text[at + 1..].split_once('=').is_some_and(|p| is_known(p.0));
+    let starts_query = |at: &usize| {
+        text[at + 1..].split_once('=').is_some_and(|(key, _)| key == "ssl" || is_known(key))
+    };
     let query = text.match_indices('?').map(|(at, _)| at).find(starts_query);
     let head = &text[..query.unwrap_or(text.len())];
     let has_password = head.split_once('@').is_some_and(|(user, _)| user.contains(':'));
@@ -234,7 +300,7 @@ fn endpoints(parameters: &BTreeMap<String, String>) -> Result<Vec<Endpoint>> {
     let (hosts, ips, ports) = (list("host"), list("hostaddr"), list("port"));
     let count = hosts.len().max(ips.len());
     if count == 0 || hosts.contains(&"") {
-        return Err(invalid("a host is missing"));
+        return Err(invalid("host is missing: name a server or the directory of a socket"));
     }
     if ![hosts.len(), ips.len()].iter().all(|len| [0, count].contains(len))
         || ![0, 1, count].contains(&ports.len())
@@ -257,7 +323,7 @@ fn driver_config(parameters: &BTreeMap<String, String>) -> Result<Config> {
     let (silence_ms, silence_s) = (SILENCE.as_millis(), SILENCE.as_secs());
     // A later pair overrides an earlier one.
     let mut text = format!(
-        "application_name={APPLICATION} connect_timeout={} tcp_user_timeout={silence_ms} \
+        "connect_timeout={} tcp_user_timeout={silence_ms} \
          keepalives_idle={silence_s} keepalives_interval=1 keepalives_retries=2",
         TCP_TIMEOUT.as_secs()
     );
@@ -296,6 +362,36 @@ mod tests {
             assert_eq!(found.join(" "), servers, "{text}");
             assert_eq!(address.driver.get_dbname(), Some(database), "{text}");
             assert_eq!(address.get("password"), Some(password), "{text}");
+        }
+    }
+
+    #[test]
+    fn regression_parameter_of_libpq_works_or_is_named() {
+        let with = |pair| parse(&format!(" postgresql://u:sesame@a/d?{pair}\n"));
+        for pair in ["gssencmode=disable", "client_encoding=UTF8", "service="] {
+            assert_eq!(with(pair).unwrap().get("dbname"), Some("d"));
+        }
+        assert_eq!(with("ssl=true").unwrap().get("sslmode"), Some("require"));
+        for pair in ["gssencmode=require", "require_auth=md5", "sslpassword=sesame", "keepalives=x"]
+        {
+            let (error, key) = (with(pair).err().unwrap().message, pair.split('=').next().unwrap());
+            assert!(error.contains(key) && !error.contains("sesame"), "{error}");
+        }
+    }
+
+    #[test]
+    fn confidential_address_needs_tls_to_other_hosts_unless_it_has_a_mode() {
+        for (text, expected) in [
+            (
+                "host=db,192.0.2.1,localhost,127.0.0.2,::1,/run",
+                &[true, true, false, false, false, false][..],
+            ),
+            ("host=localhost hostaddr=192.0.2.1", &[true]),
+            ("host=db sslmode=prefer", &[false]),
+        ] {
+            let address = Address { is_confidential: true, ..parse(text).unwrap() };
+            let found = address.endpoints.iter().map(|it| address.is_confidential_to(it));
+            assert_eq!(Vec::from_iter(found), expected, "{text}");
         }
     }
 

@@ -1,31 +1,33 @@
 //! One connection to PostgreSQL, and the classification of its errors.
 
 use super::address::{Address, Endpoint};
+use super::session::Session;
 use super::{password, tls};
 use dfs_core::{Code, FsError};
+use futures_util::future::join3;
 use std::collections::HashMap;
 use std::error::Error as _;
+use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Config, NoTls, Row, Socket, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Row, Socket, Statement};
 
 /// A statement without a reply is sent again after this time.
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Prepared statements per connection. A commit has one for each combination of tables.
 const PREPARED_MAX: usize = 256;
-/// A pooler logs in by itself and passes the application name on with `SET`.
-const IS_DIRECT: &str = "SELECT source = 'client' FROM pg_settings WHERE name = 'application_name'";
-/// Time limits that an administrator set for interactive users would fail file operations. A
-/// plan that was cached while a table was small would scan all of it after it has grown.
-const SESSION_SETTINGS: &str = "
-SET statement_timeout = 0; SET lock_timeout = 0; SET idle_in_transaction_session_timeout = 0;
-SELECT set_config(name, 'force_custom_plan', false)
-FROM pg_settings WHERE name = 'plan_cache_mode'";
+/// Ends the transaction of a single statement if this process freezes before its `COMMIT` is sent.
+/// It could otherwise keep the next leader from the row of the table `leader`.
+const ABANDONED_AFTER: &str = "SET LOCAL idle_in_transaction_session_timeout = '5s'";
+/// The function in PostgreSQL that warns of a cancelled wait for a standby. Its text is translated.
+const STANDBY_WAIT: &str = "SyncRepWaitForLSN";
 
 /// Planning a commit costs as much as executing it, so its plan is reused. Each of its parts finds
 /// rows by their primary key, and no other method is considered.
@@ -98,6 +100,8 @@ impl From<tokio_postgres::Error> for Failure {
             "25006" | "53300" | "53200" | "40001" | "40P01" | "55P03" | "57014" => {
                 Failure::Transient(cause)
             }
+            // A transaction was idle or took too long.
+            "25P03" | "25P04" => Failure::Transient(cause),
             code if code.starts_with("08") || code.starts_with("57P") => Failure::Transient(cause),
             _ => permanent(Code::Io, cause),
         }
@@ -165,8 +169,14 @@ impl Query {
 pub(super) struct Connection {
     client: Client,
     driver: AbortHandle,
-    /// `None` behind a pooler, where the next statement may run in another server process.
-    prepared: Option<HashMap<String, Statement>>,
+    session: Session,
+    /// Empty behind a pooler, where the next statement may run in another server process.
+    prepared: HashMap<String, Statement>,
+    /// Set by [`begin`](Connection::begin).
+    is_in_transaction: bool,
+    /// Set when PostgreSQL has reported a commit as done that its standby may lack.
+    has_unreplicated_commit: Arc<AtomicBool>,
+    pub opened: Instant,
     /// The rows changed since the plans were discarded; `None` before the first commit.
     changed_rows: Option<usize>,
 }
@@ -180,12 +190,29 @@ impl Drop for Connection {
 impl Connection {
     /// Connects and authenticates within the time limit of the address.
     pub(super) async fn open(address: &Address, endpoint: &Endpoint) -> Result<Self, Failure> {
+        Connection::open_with(address, endpoint, std::future::pending()).await
+    }
+
+    /// Like [`open`](Connection::open). `meanwhile` runs from the login until the first reply,
+    /// which a pooler delays while it has no free server connection.
+    pub(super) async fn open_with(
+        address: &Address,
+        endpoint: &Endpoint,
+        meanwhile: impl Future<Output = std::convert::Infallible>,
+    ) -> Result<Self, Failure> {
         let open = Box::pin(async {
-            let mut connection = Connection::log_in(address, endpoint).await?;
-            let rows = connection.query_once(&Query::new(IS_DIRECT)).await?;
-            if rows.first().is_some_and(|row| row.get(0)) {
-                connection.execute(SESSION_SETTINGS).await?;
-                connection.prepared = Some(HashMap::new());
+            let name = Session::login_name();
+            let mut connection = Connection::log_in(address, endpoint, &name).await?;
+            let (sql, parameters) = Session::query(name);
+            let inspect = parameters.into_iter().fold(Query::new(sql), Query::with);
+            let rows = tokio::select! {
+                biased;
+                rows = connection.send(&inspect) => rows?,
+                never = meanwhile => match never {},
+            };
+            connection.session = rows.first().map(Session::of).unwrap_or_default();
+            if connection.is_direct() {
+                connection.execute(&connection.session.for_connection()).await?;
             }
             Ok(connection)
         });
@@ -193,9 +220,14 @@ impl Connection {
         timeout(address.login_timeout(), open).await.unwrap_or_else(late)
     }
 
-    async fn log_in(address: &Address, endpoint: &Endpoint) -> Result<Connection, Failure> {
-        let mode = tls::Mode::of(address)?;
-        let (mut config, mut causes) = (address.config(endpoint), Vec::new());
+    async fn log_in(address: &Address, endpoint: &Endpoint, name: &str) -> Result<Self, Failure> {
+        let (mut mode, mut config) = (tls::Mode::of(address)?, address.config(endpoint));
+        let needs_tls = address.is_confidential_to(endpoint) && mode < tls::Mode::Require;
+        if needs_tls {
+            mode = tls::Mode::Require;
+        }
+        config.application_name(name);
+        let mut causes = Vec::new();
         match password::find(address, endpoint) {
             Ok(Some(password)) => _ = config.password(password),
             Ok(None) => {}
@@ -215,6 +247,9 @@ impl Connection {
                 causes.push(error.message);
             }
         }
+        if needs_tls && causes.iter().any(|cause| cause.contains("does not support TLS")) {
+            causes.push("with authentication, plain text needs sslmode=disable in the URL".into());
+        }
         Err(FsError::new(Code::Io, causes.join("; ")).into())
     }
 
@@ -222,7 +257,7 @@ impl Connection {
     where
         T: MakeTlsConnect<Socket, Stream: Send + 'static>,
     {
-        let (client, driver) = config.connect(tls).await.map_err(|error| {
+        let (client, mut driver) = config.connect(tls).await.map_err(|error| {
             // rustls reports a rejected certificate or handshake as invalid data.
             let is_rejected = io_kind(&error) == Some(io::ErrorKind::InvalidData);
             match Failure::from(error) {
@@ -230,18 +265,40 @@ impl Connection {
                 other => other,
             }
         })?;
-        let driver = dfs_threads::spawn(driver).abort_handle();
-        Ok(Connection { client, driver, prepared: None, changed_rows: None })
+        let has_unreplicated_commit = Arc::<AtomicBool>::default();
+        let flag = has_unreplicated_commit.clone();
+        let driver = dfs_threads::spawn(async move {
+            // A notice is handled before the reply that follows it.
+            while let Some(Ok(message)) = poll_fn(|context| driver.poll_message(context)).await {
+                if matches!(message, AsyncMessage::Notice(it) if it.routine() == Some(STANDBY_WAIT))
+                {
+                    flag.store(true, Ordering::Release);
+                }
+            }
+        });
+        Ok(Connection {
+            client,
+            driver: driver.abort_handle(),
+            session: Session::default(),
+            prepared: HashMap::new(),
+            is_in_transaction: false,
+            has_unreplicated_commit,
+            opened: Instant::now(),
+            changed_rows: None,
+        })
     }
 
     /// Whether the peer is the server itself, not a connection pooler.
     pub(super) fn is_direct(&self) -> bool {
-        self.prepared.is_some()
+        self.session.is_direct
     }
 
     /// Runs a statement in one round trip, plus one when the connection first prepares it.
     pub(super) async fn query(&mut self, query: &Query) -> Result<Vec<Row>, Failure> {
-        let Some(prepared) = &mut self.prepared else { return self.query_once(query).await };
+        if !self.is_direct() {
+            return self.query_once(query).await;
+        }
+        let prepared = &mut self.prepared;
         if !prepared.contains_key(&query.sql) {
             if prepared.len() >= PREPARED_MAX {
                 prepared.clear();
@@ -265,18 +322,47 @@ impl Connection {
             };
             self.changed_rows = Some(before + query.rows);
         }
-        self.query(query).await
+        let rows = self.query(query).await?;
+        self.require_replicated().map(|()| rows)
+    }
+
+    fn require_replicated(&self) -> Result<(), Failure> {
+        match self.has_unreplicated_commit.swap(false, Ordering::AcqRel) {
+            true => Err(Failure::Transient("the wait for the standby was cancelled".into())),
+            false => Ok(()),
+        }
     }
 
     /// Runs a statement in one round trip, without keeping it prepared.
     pub(super) async fn query_once(&self, query: &Query) -> Result<Vec<Row>, Failure> {
+        if self.is_direct() || self.is_in_transaction {
+            return self.send(query).await;
+        }
+        let begin = format!("BEGIN; {} {ABANDONED_AFTER}", self.session.for_transaction());
+        let (begin, commit) =
+            (self.client.batch_execute(&begin), self.client.batch_execute("COMMIT"));
+        // The driver sends each request when it is first polled.
+        let (begun, rows, committed) = Box::pin(join3(begin, self.send(query), commit)).await;
+        begun?;
+        rows.and_then(|rows| Ok(committed.map(|()| rows)?))
+    }
+
+    async fn send(&self, query: &Query) -> Result<Vec<Row>, Failure> {
         let values: Vec<(&(dyn ToSql + Sync), Type)> =
             query.parameters.iter().map(|(value, kind)| (&**value as _, kind.clone())).collect();
         Ok(self.client.query_typed(&query.sql, &values).await?)
     }
 
-    /// Runs statements without parameters: one transaction, unless they begin or end one.
+    /// Begins the transaction in which all further statements run, with these first ones.
+    pub(super) async fn begin(&mut self, mode: &str, sql: &str) -> Result<(), Failure> {
+        self.is_in_transaction = true;
+        let sql = format!("BEGIN {mode}; {} {sql}", self.session.for_transaction());
+        Ok(self.client.batch_execute(&sql).await?)
+    }
+
+    /// Runs statements without parameters, in one transaction.
     pub(super) async fn execute(&self, sql: &str) -> Result<(), Failure> {
-        Ok(self.client.batch_execute(sql).await?)
+        self.client.batch_execute(&(self.session.for_transaction() + sql)).await?;
+        self.require_replicated()
     }
 }

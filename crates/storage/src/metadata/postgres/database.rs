@@ -8,16 +8,23 @@ use super::address::Address;
 use super::connection::{Connection, Failure, Query};
 use super::hints::Hints;
 use super::position::{ExpectedPosition, Position};
+use super::standbys::Standbys;
 use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::Row;
 
 /// Reads that run concurrently. Commits, the monitor and each snapshot add one connection.
 const READERS: usize = 6;
+/// A pooler in session mode has only a few server connections, and each open connection holds one.
+/// Idle ones are therefore closed when a new one has waited this long for its first reply,
+const STARVED_AFTER: Duration = Duration::from_millis(100);
+/// and at this age, because another name server may be waiting.
+const POOLED_LIFETIME: Duration = Duration::from_secs(5);
 /// Pause before a statement is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Every this many failed attempts of a statement, a warning is logged.
@@ -66,7 +73,12 @@ pub(super) struct Database {
     pub hints: Hints,
     /// Whether the encoding of the database lacks some characters. Set with the leader epoch.
     pub is_ascii_only: AtomicBool,
+    pub standbys: Mutex<Standbys>,
     readers: Semaphore,
+    /// Behind a pooler, one snapshot at a time leaves a server connection for the other statements.
+    snapshots: Arc<Semaphore>,
+    /// Each connection that waits for a pooler holds a clone.
+    starved: Arc<()>,
     /// `None` until this store has raised the leader epoch.
     pub expected: Mutex<Option<ExpectedPosition>>,
     idle: Mutex<Vec<(Primary, Connection)>>,
@@ -75,8 +87,11 @@ pub(super) struct Database {
 }
 
 impl Database {
-    pub(super) fn new(address: Address, primary: Primary) -> Database {
+    pub(super) fn new(address: Address, primary: Primary, is_direct: bool) -> Database {
         Database {
+            standbys: Mutex::default(),
+            snapshots: Arc::new(Semaphore::new(if is_direct { Semaphore::MAX_PERMITS } else { 1 })),
+            starved: Arc::default(),
             address,
             state: watch::Sender::new(State::Connected(primary)),
             probe_now: Notify::new(),
@@ -92,6 +107,7 @@ impl Database {
 
     /// Changes the state, unless the store has stopped serving. Returns whether it did.
     pub(super) fn enter(&self, next: State) -> bool {
+        self.idle.lock().clear();
         self.state.send_if_modified(|state| {
             let is_serving = matches!(state, State::Connected(_) | State::Unreachable(_));
             if is_serving {
@@ -211,19 +227,43 @@ impl Database {
     /// Opens a connection. A rejected login is transient here: the same login has succeeded before,
     /// so an administrator is probably changing a password or certificate.
     pub(super) async fn connect(&self, primary: Primary) -> Result<Connection, Failure> {
-        let opened = Connection::open(&self.address, &self.address.endpoints[primary.endpoint]);
+        let make_room = async {
+            sleep(STARVED_AFTER).await;
+            let _starved = self.starved.clone();
+            self.idle.lock().retain(|(_, connection)| connection.is_direct());
+            std::future::pending().await
+        };
+        let endpoint = &self.address.endpoints[primary.endpoint];
+        let opened = Connection::open_with(&self.address, endpoint, make_room);
         opened.await.map_err(|failure| Failure::Transient(failure.cause().into()))
+    }
+
+    /// An idle connection or a new one.
+    pub(super) async fn take(&self, primary: Primary) -> Result<Connection, Failure> {
+        match take_idle(&self.idle, primary) {
+            Some(connection) => Ok(connection),
+            None => self.connect(primary).await,
+        }
+    }
+
+    /// Keeps a connection for later statements, unless a new one needs its place.
+    pub(super) fn release(&self, primary: Primary, connection: Connection) {
+        if connection.is_direct() || Arc::strong_count(&self.starved) == 1 {
+            self.idle.lock().push((primary, connection));
+        }
+    }
+
+    /// Waits until another snapshot may begin.
+    pub(super) async fn admit_snapshot(&self) -> Option<OwnedSemaphorePermit> {
+        self.snapshots.clone().acquire_owned().await.ok()
     }
 
     /// Runs a statement on a connection of the pool.
     pub(super) async fn query(&self, query: &Query) -> Result<Vec<Row>, Failure> {
         self.retry(query.timeout, |primary| async move {
-            let mut connection = match take_idle(&self.idle, primary) {
-                Some(connection) => connection,
-                None => self.connect(primary).await?,
-            };
+            let mut connection = self.take(primary).await?;
             let rows = connection.query(query).await?;
-            self.idle.lock().push((primary, connection));
+            self.release(primary, connection);
             Ok(rows)
         })
         .await
@@ -238,14 +278,15 @@ impl Database {
     /// As [`query`](Database::query), for a commit. The caller holds `writer`.
     pub(super) async fn commit(&self, query: &Query) -> Result<Vec<Row>, Failure> {
         self.retry(query.timeout, |primary| async move {
-            let idle = take_idle(&self.idle_for_commits, primary);
-            let mut connection = match idle.or_else(|| take_idle(&self.idle, primary)) {
+            let mut connection = match take_idle(&self.idle_for_commits, primary) {
                 Some(connection) => connection,
-                None => self.connect(primary).await?,
+                None => self.take(primary).await?,
             };
             let rows = connection.commit(query).await?;
-            let idle = if connection.is_direct() { &self.idle_for_commits } else { &self.idle };
-            idle.lock().push((primary, connection));
+            match connection.is_direct() {
+                true => self.idle_for_commits.lock().push((primary, connection)),
+                false => self.release(primary, connection),
+            }
             Ok(rows)
         })
         .await
@@ -254,7 +295,8 @@ impl Database {
 
 fn take_idle(idle: &Mutex<Vec<(Primary, Connection)>>, primary: Primary) -> Option<Connection> {
     let mut idle = idle.lock();
-    idle.retain(|(server, _)| *server == primary);
+    let is_current = |it: &Connection| it.is_direct() || it.opened.elapsed() < POOLED_LIFETIME;
+    idle.retain(|(server, connection)| *server == primary && is_current(connection));
     idle.pop().map(|(_, connection)| connection)
 }
 

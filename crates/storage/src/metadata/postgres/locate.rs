@@ -26,6 +26,8 @@ pub(super) struct WritableServer {
     pub endpoint: usize,
     pub connection: Connection,
     pub contents: Contents,
+    /// Whether another listed server has answered as a standby.
+    pub has_standby: bool,
 }
 
 impl WritableServer {
@@ -52,7 +54,7 @@ pub(super) async fn locate(
     while let Some((endpoint, answer)) = answers.next().await {
         match answer {
             Ok((connection, contents)) => {
-                let found = WritableServer { endpoint, connection, contents };
+                let found = WritableServer { endpoint, connection, contents, has_standby: false };
                 if let Contents::Ready { position, .. } = &found.contents
                     && is_expected(position)
                 {
@@ -71,6 +73,8 @@ pub(super) async fn locate(
         }
     }
     causes.sort();
+    let has_standby = causes.iter().any(|cause| cause.ends_with(read_only().cause()));
+    let best = best.map(|found| WritableServer { has_standby, ..found });
     best.ok_or_else(|| match permanent {
         Some(code) => FsError::new(code, causes.join("; ")).into(),
         None => Failure::Transient(causes.join("; ")),
@@ -108,9 +112,9 @@ pub(super) fn read_only() -> Failure {
 /// The failure for a database that has no complete set of tables.
 pub(super) fn incomplete(contents: &Contents) -> Failure {
     Failure::Transient(match contents {
-        Contents::Incomplete(missing) => format!(
-            "{missing} is missing: a dump is being loaded, or another program uses the database"
-        ),
+        Contents::Incomplete(missing) => {
+            format!("{missing} is missing: a dump is being loaded, or has failed to load")
+        }
         _ => "the database has no tables; load a dump of it".into(),
     })
 }

@@ -23,14 +23,17 @@ mod position;
 mod read;
 mod requirements;
 mod schema;
+mod session;
 mod snapshot;
+mod standbys;
 mod table;
 mod tls;
 mod transfer;
 mod write;
 
-pub use address::redact;
+pub use address::{PostgresUrl, redact};
 pub use database::Divergence;
+pub use standbys::Standbys;
 
 use super::codec::{past, stripe};
 use super::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row, Stripe};
@@ -68,20 +71,20 @@ impl PostgresStore {
     /// Connects to the writable server of a libpq connection string. Tables are created only by
     /// [`MetaStore::raise_epoch`]. Fails with `Invalid` (a bad string), `Unavailable`,
     /// `NotSupported` (a newer format) or `Io` (a rejected login).
-    pub fn open(url: &str) -> Result<PostgresStore> {
-        PostgresStore::connect(url, Opening::Once)
+    pub fn open(url: impl Into<PostgresUrl>) -> Result<PostgresStore> {
+        PostgresStore::connect(&url.into(), Opening::Once)
     }
 
     /// As [`open`](PostgresStore::open), but waits for as long as the database is unavailable.
-    pub fn open_when_available(url: &str) -> Result<PostgresStore> {
-        PostgresStore::connect(url, Opening::WhenAvailable)
+    pub fn open_when_available(url: impl Into<PostgresUrl>) -> Result<PostgresStore> {
+        PostgresStore::connect(&url.into(), Opening::WhenAvailable)
     }
 
     /// As [`open_when_available`](PostgresStore::open_when_available). Also fails with `Invalid` if
     /// the encoding of the database or the privileges of the role do not suffice for a leader.
     #[doc(hidden)]
-    pub fn open_to_lead(url: &str) -> Result<PostgresStore> {
-        PostgresStore::connect(url, Opening::ToLead)
+    pub fn open_to_lead(url: impl Into<PostgresUrl>) -> Result<PostgresStore> {
+        PostgresStore::connect(&url.into(), Opening::ToLead)
     }
 
     /// Fails if [`open_to_lead`](PostgresStore::open_to_lead) would fail or wait now. It logs in
@@ -94,17 +97,25 @@ impl PostgresStore {
         })
     }
 
-    fn connect(url: &str, opening: Opening) -> Result<PostgresStore> {
-        let address = Address::parse(url, |name| std::env::var(name).ok())?;
+    fn connect(url: &PostgresUrl, opening: Opening) -> Result<PostgresStore> {
+        let mut address = Address::parse(&url.text, |name| std::env::var(name).ok())?;
+        address.is_confidential = url.is_confidential;
         tls::Mode::of(&address)?;
         let thread = IoThread::start()?;
-        let (address, found) = thread.wait(async move {
+        let (address, found, standbys) = thread.wait(async move {
             let found = first_contact(&address, opening).await;
-            Ok((address, found.map_err(|failure| failure.into_error("open the metadata"))?))
+            let found = found.map_err(|failure| failure.into_error("open the metadata"))?;
+            let standbys = locate::with_timeout(Standbys::read(&found.connection, &address)).await;
+            Ok((address, found, standbys.unwrap_or_default()))
         })?;
         let primary = Primary { endpoint: found.endpoint, generation: 0 };
-        let database = Arc::new(Database::new(address, primary));
-        dfs_threads::spawn_on(&thread.handle, monitor::run(database.clone(), found.connection));
+        let database = Arc::new(Database::new(address, primary, found.connection.is_direct()));
+        *database.standbys.lock() = match standbys {
+            Standbys::Disconnected if found.has_standby => Standbys::Asynchronous,
+            standbys => standbys,
+        };
+        let monitor = monitor::run(database.clone(), primary, found.connection);
+        dfs_threads::spawn_on(&thread.handle, monitor);
         let cookie_key = match found.contents {
             Contents::Ready { cookie_key, .. } => cookie_key.into(),
             _ => OnceLock::new(),
@@ -117,7 +128,8 @@ impl PostgresStore {
         PostgresControl { database: self.database.clone(), runtime: self.thread.handle.clone() }
     }
 
-    fn cookie_key(&self) -> Option<[u8; 16]> {
+    /// The key of the file system, if there was one when this store was opened or began to lead.
+    pub fn cookie_key(&self) -> Option<[u8; 16]> {
         self.cookie_key.get().copied()
     }
 
@@ -240,6 +252,10 @@ impl Drop for IoThread {
 impl MetaStore for PostgresStore {
     fn check_available(&self) -> Result<()> {
         self.database.check_available()
+    }
+
+    fn standbys(&self) -> Standbys {
+        *self.database.standbys.lock()
     }
 
     fn epoch(&self) -> Result<u16> {

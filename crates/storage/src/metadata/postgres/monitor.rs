@@ -12,6 +12,7 @@ use super::locate::{
 };
 use super::position::{self, ExpectedPosition, LIMITS, Position};
 use super::schema::Contents;
+use super::standbys::Standbys;
 use super::table;
 use crate::metadata::number_names::SUSPENDED;
 use crate::metadata::{Batch, Durability};
@@ -23,13 +24,16 @@ use tokio::time::{sleep, timeout};
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until the store stops serving. `connection` leads to the first primary.
-pub(super) async fn run(database: Arc<Database>, mut connection: Connection) {
-    for generation in 1.. {
-        let failure = watch(&database, connection).await;
+pub(super) async fn run(database: Arc<Database>, mut primary: Primary, mut connection: Connection) {
+    loop {
+        let failure = watch(&database, primary, connection).await;
         let Some(found) = reconnect(&database, failure).await else { break };
         let server = &database.address.endpoints[found.endpoint];
         tracing::info!(%server, "connected to PostgreSQL again");
-        database.enter(State::Connected(Primary { endpoint: found.endpoint, generation }));
+        // A promoted standby may have none of its own.
+        *database.standbys.lock() = Standbys::None;
+        primary = Primary { endpoint: found.endpoint, generation: primary.generation + 1 };
+        database.enter(State::Connected(primary));
         connection = found.connection;
     }
     let expected = *database.expected.lock();
@@ -41,13 +45,26 @@ pub(super) async fn run(database: Arc<Database>, mut connection: Connection) {
 }
 
 /// Probes the server until that fails or the store stops serving.
-async fn watch(database: &Database, mut connection: Connection) -> Failure {
+async fn watch(database: &Database, primary: Primary, connection: Connection) -> Failure {
+    // Behind a pooler, a connection of its own could take one of only two server connections.
+    let mut own = Some(connection).filter(Connection::is_direct);
     loop {
         let _ = timeout(PROBE_EVERY, database.probe_now.notified()).await;
         if let Err(error) = database.check_available() {
             return error.into();
         }
-        if let Err(failure) = with_timeout(probe(database, &mut connection)).await {
+        let probed = with_timeout(Box::pin(async {
+            if let Some(connection) = &mut own {
+                return probe(database, connection).await;
+            }
+            let mut connection = database.take(primary).await?;
+            probe(database, &mut connection).await?;
+            if database.expected.lock().is_some() {
+                database.release(primary, connection);
+            }
+            Ok(())
+        }));
+        if let Err(failure) = probed.await {
             return failure;
         }
     }
@@ -55,6 +72,11 @@ async fn watch(database: &Database, mut connection: Connection) -> Failure {
 
 async fn probe(database: &Database, connection: &mut Connection) -> Result<(), Failure> {
     let before = *database.expected.lock();
+    if before.is_some() {
+        // A provider may hide the statistics. The next statement notices any other failure.
+        let standbys = Standbys::read(connection, &database.address).await;
+        *database.standbys.lock() = standbys.unwrap_or_default();
+    }
     let sql = match before {
         Some(_) => format!("SELECT {IS_READ_ONLY}, {} FROM leader", position::COLUMNS),
         None => format!("SELECT {IS_READ_ONLY}"),

@@ -1,7 +1,7 @@
 //! What a name server needs of its database and role, checked without changing anything.
 
 use super::connection::{Connection, Failure, Query};
-use super::schema::{Contents, HAS_NAME_INDEX, NAME_INDEX};
+use super::schema::{self, Contents, HAS_NAME_INDEX, NAME_INDEX};
 use super::table;
 use dfs_core::{Code, FsError};
 
@@ -47,6 +47,19 @@ async fn check_encoding(connection: &Connection) -> Result<(), Failure> {
 }
 
 async fn check_may_create(connection: &Connection) -> Result<(), Failure> {
+    let taken = format!(
+        "SELECT has_database_privilege(current_database(), 'CREATE') WHERE {}",
+        schema::is_name_taken()
+    );
+    match connection.query_once(&Query::new(taken)).await?.first().map(|row| row.get(0)) {
+        Some(true) => return Ok(()),
+        Some(false) => {
+            let text = "other tables have names that dfs needs, and the role cannot create a \
+                        schema for its own: grant it CREATE on the database";
+            return refuse(text.into());
+        }
+        None => {}
+    }
     let rows = connection.query_once(&Query::new(MAY_CREATE)).await?;
     let Some(row) = rows.iter().find(|row| !row.get::<_, bool>(1)) else { return Ok(()) };
     refuse(format!(

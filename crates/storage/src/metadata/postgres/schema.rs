@@ -5,6 +5,7 @@
 
 use super::connection::{Connection, Failure, Query};
 use super::position::{self, Position};
+use super::session::OWN_SCHEMA_PREFIX;
 use super::table;
 use crate::metadata::corrupt_row;
 use dfs_core::{Code, FsError, hex};
@@ -48,6 +49,14 @@ const REQUIRED: [&str; 10] = [
     "config", "leader", "number", "inode", "dentry", "xattr", "stripe", "session", "lost", "answer",
 ];
 
+/// The other names that the tables and their indexes take in a schema.
+const OTHER_NAMES: [&str; 5] = ["object", "record", "orphan", "garbage", "named"];
+/// Whether any table is one of dfs. Their names alone are common in other programs too.
+const HAS_OWN_TABLE: &str = "
+SELECT EXISTS (SELECT FROM pg_attribute JOIN (VALUES
+  ('answer', 'op'), ('dentry', 'cookie'), ('inode', 'unit'), ('leader', 'inodes')
+) AS own (relation, attribute) ON attrelid = to_regclass(relation) AND attname = attribute)";
+
 /// Each table of [`table::ALL`] also gets the column `checksum`.
 const ADDITIONS: &str = "
 ALTER TABLE leader ADD COLUMN IF NOT EXISTS checksum_epoch BIGINT;
@@ -66,11 +75,10 @@ pub(super) const HAS_NAME_INDEX: &str = "
 SELECT EXISTS (SELECT FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
                WHERE indrelid = 'dentry'::regclass AND relname = 'named')";
 
-/// For each name: whether the table exists, and whether it has its primary key. A dump creates the
-/// keys after it has loaded all rows.
+/// For each name: whether the table exists with its primary key. A dump creates the keys after it
+/// has loaded all rows.
 const INSPECT: &str = "
-SELECT name, to_regclass(name) IS NOT NULL,
-       EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(name) AND indisprimary)
+SELECT name, EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(name) AND indisprimary)
 FROM unnest($1) AS required (name)";
 const HAS_ADDITIONS: &str = "
 SELECT to_regclass('object') IS NOT NULL AND to_regclass('record') IS NOT NULL AND EXISTS (
@@ -97,11 +105,27 @@ fn additions() -> String {
     ADDITIONS.to_owned() + &table::ALL.map(column).concat()
 }
 
+/// An expression for whether the current schema has a name that the tables need.
+pub(super) fn is_name_taken() -> String {
+    let names = Vec::from_iter(REQUIRED.into_iter().chain(OTHER_NAMES)).join("', '");
+    format!(
+        "EXISTS (SELECT FROM pg_namespace JOIN (
+           SELECT relname, relnamespace FROM pg_class
+           UNION ALL SELECT typname, typnamespace FROM pg_type
+         ) AS taken (name, space) ON space = pg_namespace.oid
+         WHERE nspname = current_schema() AND name IN ('{names}'))"
+    )
+}
+
 /// The statements that create all tables for the file system with this key.
 pub(super) fn creation(cookie_key: &[u8; 16]) -> String {
     format!(
-        "{TABLES} {NAME_INDEX}; {} UPDATE leader SET checksum_epoch = 0;
+        "DO $$ BEGIN IF {} THEN
+           EXECUTE 'CREATE SCHEMA ' || quote_ident('{OWN_SCHEMA_PREFIX}' || current_schema());
+         END IF; END $$;
+         {TABLES} {NAME_INDEX}; {} UPDATE leader SET checksum_epoch = 0;
          INSERT INTO config VALUES ('format', '{FORMAT}'), ('cookie_key', decode('{}', 'hex'));",
+        is_name_taken(),
         additions(),
         hex::encode(cookie_key)
     )
@@ -109,12 +133,12 @@ pub(super) fn creation(cookie_key: &[u8; 16]) -> String {
 
 /// Finds out what the database holds, and extends the tables of an earlier release.
 pub(super) async fn inspect(connection: &Connection) -> Result<Contents, Failure> {
-    let names = Vec::from(REQUIRED.map(String::from));
-    let tables = connection.query_once(&Query::new(INSPECT).with(names)).await?;
-    if !tables.iter().any(|table| table.get(1)) {
+    if !connection.query_once(&Query::new(HAS_OWN_TABLE)).await?.iter().any(|row| row.get(0)) {
         return Ok(Contents::Empty);
     }
-    if let Some(table) = tables.iter().find(|table| !table.get::<_, bool>(2)) {
+    let names = Vec::from(REQUIRED.map(String::from));
+    let tables = connection.query_once(&Query::new(INSPECT).with(names)).await?;
+    if let Some(table) = tables.iter().find(|table| !table.get::<_, bool>(1)) {
         let name: &str = table.get(0);
         return Ok(Contents::Incomplete(format!("the table {name} or its primary key")));
     }
@@ -129,7 +153,7 @@ pub(super) async fn inspect(connection: &Connection) -> Result<Contents, Failure
         // Creating it again would silently lose all history.
         let record =
             connection.query_once(&Query::new(INSPECT).with(vec!["record".to_owned()])).await?;
-        if !record.iter().all(|table| table.get(2)) {
+        if !record.iter().all(|table| table.get(1)) {
             return Ok(Contents::Incomplete("the table record or its primary key".into()));
         }
     } else if format != FORMAT.as_bytes() {

@@ -12,6 +12,7 @@ use crate::metadata::Row as TreeRow;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_postgres::Row;
 
@@ -28,6 +29,7 @@ pub(super) struct Snapshot<'a> {
     connection: Arc<Connection>,
     /// The position that the transaction sees.
     pub position: Position,
+    _admission: Option<OwnedSemaphorePermit>,
 }
 
 impl PostgresStore {
@@ -37,18 +39,15 @@ impl PostgresStore {
             let text = "the PostgreSQL database holds no file system";
             return Err(FsError::new(Code::NotFound, text));
         }
-        let (primary, connection, position) = self.run(|database| async move {
+        let ((primary, connection, position), _admission) = self.run(|database| async move {
+            let admission = database.admit_snapshot().await;
             let (database, before) = (&*database, *database.expected.lock());
             // Without the locks, a table that a dump replaces meanwhile would look empty.
-            let begin = &format!(
-                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
-                 SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0;
-                 LOCK TABLE leader, {} IN ACCESS SHARE MODE",
-                table::ALL.map(|table| table.name).join(", ")
-            );
+            let tables = table::ALL.map(|table| table.name).join(", ");
+            let lock = &format!("LOCK TABLE leader, {tables} IN ACCESS SHARE MODE");
             let begun = database.retry(STATEMENT_TIMEOUT, |primary| async move {
-                let connection = database.connect(primary).await?;
-                connection.execute(begin).await?;
+                let mut connection = database.connect(primary).await?;
+                connection.begin("ISOLATION LEVEL REPEATABLE READ READ ONLY", lock).await?;
                 let leader = Query::new(format!("SELECT {} FROM leader", position::COLUMNS));
                 match connection.query_once(&leader).await?.first() {
                     Some(row) => Ok((primary, Arc::new(connection), Position::of(row)?)),
@@ -57,9 +56,9 @@ impl PostgresStore {
             });
             let begun = begun.await.map_err(|failure| database.failed(OPERATION, failure))?;
             database.verify(before, &begun.2)?;
-            Ok(begun)
+            Ok((begun, admission))
         })?;
-        Ok(Snapshot { store: self, primary, connection, position })
+        Ok(Snapshot { store: self, primary, connection, position, _admission })
     }
 }
 

@@ -170,9 +170,12 @@ impl PostgresStore {
         let key = source.recover()?.cookie_key;
         let (epoch, seq) = (source.epoch()?, source.last_commit()?);
         let connection = self.run(|database| async move {
-            let connected =
-                database.retry(STATEMENT_TIMEOUT, |primary| database.connect(primary)).await;
-            connected.map(Arc::new).map_err(|failure| failure.into_error(IMPORT))
+            let database = &*database;
+            let begun = database.retry(STATEMENT_TIMEOUT, |primary| async move {
+                let mut connection = database.connect(primary).await?;
+                connection.begin("", schema::LOCK).await.map(|()| Arc::new(connection))
+            });
+            begun.await.map_err(|failure| failure.into_error(IMPORT))
         })?;
         let shared = connection.clone();
         let mut position = self.step(async move { begin_import(&shared, key).await })?;
@@ -221,9 +224,8 @@ impl PostgresStore {
     }
 }
 
-/// Begins the transaction and leaves empty tables for the file system with this key.
+/// Leaves empty tables for the file system with this key.
 async fn begin_import(connection: &Connection, key: [u8; 16]) -> Result<Position, Failure> {
-    connection.execute(&format!("BEGIN; {}", schema::LOCK)).await?;
     match schema::inspect(connection).await? {
         Contents::Empty => {
             requirements::check(connection, &Contents::Empty).await?;

@@ -2,6 +2,7 @@
 
 mod faults;
 mod login;
+mod providers;
 mod relay;
 mod requirements;
 
@@ -34,7 +35,7 @@ fn commit(store: &PostgresStore, epoch: u16, n: u64) -> Result<()> {
 fn postgres_store_passes_the_suite() {
     let server = Server::start();
     // Few cases, because each read is a round trip to another process.
-    suite::run_with(2, || (Box::new(PostgresStore::open(&server.database()).unwrap()), ()));
+    suite::run_with(2, || (Box::new(PostgresStore::open(server.database()).unwrap()), ()));
 }
 
 #[test]
