@@ -174,7 +174,9 @@ fn existing_server_migrates_while_it_serves_and_stays_within_its_capacity() {
 fn small_writes_cost_few_requests_and_bytes() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);
-        let server = site.server("data").env(("DFS_TEST_TIMERS", "repair=20s")).start();
+        let server = site.server("data").env(("DFS_TEST_TIMERS", "repair=20s"));
+        // Otherwise each `fsync` also uploads the inline data of its stripe.
+        let server = server.arg("--allow-asynchronous-copy").start();
         let (a, mut random) = (w.mount(&server, "a"), w.random(1));
         until_copied(&server);
         let requests = |op| metric(&server, &format!("dfs_bucket_requests_total{{op=\"{op}\"}}"));

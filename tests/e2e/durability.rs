@@ -4,8 +4,9 @@
 //! The writer's mount ends together with the metadata, so its cache cannot repair anything.
 
 use crate::bucket::site::{Site, URL};
+use crate::budgets::draw_numbers;
 use crate::cluster::services::until_metric;
-use crate::cluster::store;
+use crate::cluster::{objects, store};
 use dfs_tests::mount::{Mount, MountBuilder};
 use dfs_tests::secured::administer;
 use dfs_tests::server::{Server, ServerBuilder};
@@ -15,7 +16,7 @@ use dfs_tests::{postgresql, programs, tree, wait, zookeeper};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 const LIMIT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_secs(90);
@@ -330,6 +331,40 @@ fn regression_last_of_three_stores_acknowledges_nothing_but_the_last_of_two_does
         assert!(waiting.iter_mut().all(Running::is_running));
         third.start();
         assert!(waiting.iter_mut().all(|process| process.end_within(STEP).success()));
+    });
+}
+
+#[test]
+fn regression_fsync_of_a_new_empty_file_with_a_time_reaches_the_store() {
+    world::run(LIMIT, |w| {
+        w.lengthen_deadlines();
+        let names = w.server_builder().arg("--role=name").start();
+        let (store, mut mount) = (store(w, &names, "store"), w.mount(&names, "writer"));
+        draw_numbers(&names, &mount);
+        let file = fs::File::create(mount.at("drawing/marker")).unwrap();
+        file.set_modified(SystemTime::UNIX_EPOCH).and_then(|()| file.sync_all()).unwrap();
+        lose_disk(&names);
+        mount.kill_and_detach();
+        drop(file);
+        let names = rebuilt(w, &names, &store, "");
+        assert!(w.mount(&names, "reader").at("drawing/marker").exists());
+    });
+}
+
+#[test]
+fn regression_replica_of_a_dead_store_goes_to_its_failure_domain() {
+    world::run(LIMIT, |w| {
+        let names = w.server_builder().args(["--role=name", "--replicas=2"]).start();
+        let stores = ["a1", "a2", "a3", "b1", "b2"].map(|name| {
+            let builder = w.server_builder().data(&w.dir().join(name)).arg("--role=store");
+            let builder = builder.arg(format!("--host-group={}", &name[..1]));
+            builder.arg(format!("--name-server={}", names.source())).start()
+        });
+        until_metric(&names, "dfs_stores 5");
+        let mount = w.mount(&names, "a");
+        stores[3].kill();
+        (0..20).for_each(|n| fs::write(mount.at(n.to_string()), [n; 100_000]).unwrap());
+        assert_eq!(objects(&stores[4]), 20);
     });
 }
 

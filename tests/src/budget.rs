@@ -18,6 +18,7 @@ const BACKGROUND: &[&str] = &[
     "getevents",
     "store_register",
     "store_beat",
+    "store_add",
 ];
 
 /// Calls by operation.

@@ -35,11 +35,10 @@ pub fn mark_directory(data: &DataDir, flag: &'static str, is_set: bool) -> Resul
 
 /// Opens a database that holds a file system and that no name server is connected to.
 pub fn open_unused(url: &str) -> Result<PostgresStore> {
-    let mut store = PostgresStore::open(url)?;
-    if store.number(AUTHENTICATION_REQUIRED)?.is_some_and(|flag| flag != 0) {
-        drop(store);
-        store = PostgresStore::open(PostgresUrl { text: url.into(), is_confidential: true })?;
-    }
+    // In a store of its own, whose connection does not count as a name server below.
+    let required = PostgresStore::open(url)?.number(AUTHENTICATION_REQUIRED)?;
+    let is_confidential = required.is_some_and(|flag| flag != 0);
+    let store = PostgresStore::open(PostgresUrl { text: url.into(), is_confidential })?;
     for _ in 0..DISCONNECT_CHECKS {
         if !store.has_other_clients()? {
             return match store.inodes()? {

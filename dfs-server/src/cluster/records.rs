@@ -9,6 +9,7 @@
 use super::Replicas;
 use crate::nameserver::NameServer;
 use crate::storage::metadata::{self, Batch};
+use crate::storage::objects::METADATA_INODES;
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::STRIPE_UNIT;
@@ -19,8 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Inode numbers from here on are reserved for records.
-pub(super) const RECORDS: u64 = 1 << 61;
-const END: u64 = 1 << 62;
+pub(super) const RECORDS: u64 = METADATA_INODES.start;
 /// The segments of the log are named like the records of this group, which has no inodes.
 pub(super) const LOG_GROUP: u64 = 1 << 50;
 /// The number in a record or segment that holds the leader epoch of its writer.
@@ -55,7 +55,7 @@ pub(super) fn require_writable(server: &NameServer) -> Result<()> {
 
 /// The group of a record object, its part index and the part count.
 pub fn place_of(name: ObjectName) -> Option<(u64, u32, u32)> {
-    let group = name.ino.0.checked_sub(RECORDS).filter(|_| name.ino.0 < END)?;
+    let group = name.ino.0.checked_sub(RECORDS).filter(|_| name.ino.0 < METADATA_INODES.end)?;
     Some((group, name.n & 0xffff, name.n >> 16))
 }
 
@@ -128,7 +128,7 @@ impl Records {
 fn record_is_obsolete_when_its_group_has_a_newer_one() {
     let name = |ino, born| ObjectName { ino: Ino(ino), born, n: (3 << 16) | 2 };
     assert_eq!(place_of(name(RECORDS + 7, 1)), Some((7, 2, 3)));
-    assert_eq!((place_of(name(7, 1)), place_of(name(END, 1))), (None, None));
+    assert_eq!((place_of(name(7, 1)), place_of(name(METADATA_INODES.end, 1))), (None, None));
     let records = Records::default();
     records.note_complete(7, 5);
     records.note_complete(7, 4);

@@ -3,7 +3,7 @@
 use super::local::LocalReplicas;
 use super::names::{Name, VERSION_MAX, object_of};
 use super::{FileStore, copy_of, interrupted};
-use crate::storage::objects::Admission;
+use crate::storage::objects::{Admission, METADATA_INODES};
 use bytes::{Bytes, BytesMut};
 use dfs_core::limits::{GRACE_RETRY, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
@@ -30,6 +30,10 @@ impl FileStore {
         let whole_file = v1::ObjectName { born: header.version, ..v1::ObjectName::default() };
         let (len, written) = (header.len, header.name.unwrap_or(whole_file));
         let limit = match name {
+            // It may use the reserve, so the `fsync` of a removal does not cost the trash.
+            Name::Object(it) if METADATA_INODES.contains(&it.ino.0) => {
+                return Ok(Admission::default());
+            }
             Name::Object(_) => STRIPE_UNIT,
             Name::File(_) => self.objects.statfs().map_or(0, |space| space.total),
         };

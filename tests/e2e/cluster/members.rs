@@ -184,7 +184,10 @@ fn regression_rebuild_has_the_revocations_of_leaders_that_did_not_last() {
         shell::script(STEP, w.dir(), "cp -a data/security older");
         administer(names.data(), "revoke lost");
         names.kill_and_restart();
-        until_metric(&store, "dfs_filestore_replicas 1");
+        // It returns when the store has all metadata.
+        fs::write(w.dir().join("empty"), "").unwrap();
+        let (file, server) = (w.dir().join("empty"), names.source());
+        succeeds(w, "kept", &format!("put {} /empty --server {server}", file.display()));
         names.kill();
         let (data, keys) = (w.dir().join("rebuilt"), w.dir().join("older"));
         administer(

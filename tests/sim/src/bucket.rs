@@ -10,6 +10,7 @@ use dfs_server::bucket::binding;
 use dfs_server::gc::{BucketStorage, Collector, QUARANTINE_RETENTION};
 use dfs_server::maintenance::bucket::Reader;
 use dfs_server::nameserver::NameServer;
+use dfs_server::nameserver::committer::CopyPolicy;
 use dfs_server::storage::metadata::{MemoryStore, MetaStore};
 use dfs_server::storage::objects::{BucketLimits, BucketObjects, ObjectStore, Objects};
 use std::collections::BTreeSet;
@@ -69,6 +70,7 @@ pub async fn attach(server: &Arc<NameServer>, memory: &Arc<Memory>) -> Result<Ar
             attached => break attached?,
         }
     };
+    server.activity.copy.set_policy(CopyPolicy { is_synchronous: true, ..CopyPolicy::default() });
     dfs_threads::spawn(mirror.clone().run());
     let storage = Arc::new(BucketStorage::new(server.clone(), mirror));
     Ok(Collector::new(server.clone(), storage, None, QUARANTINE_RETENTION))

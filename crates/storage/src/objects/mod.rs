@@ -66,6 +66,8 @@ pub const OBJECT_MAX: u64 = 16 * dfs_core::limits::STRIPE_UNIT;
 /// Default disk space, in bytes, that objects leave free. The metadata store shares the disk and
 /// needs space even for commits that remove files.
 pub const RESERVE: u64 = 64 * 1024 * 1024;
+/// The inode numbers of the objects that hold a copy of the metadata. They may use half the reserve.
+pub const METADATA_INODES: std::ops::Range<u64> = 1 << 61..1 << 62;
 /// Maximum number of unsynced objects in `Relaxed` mode; each holds a file descriptor.
 pub const UNSYNCED_MAX: usize = 256;
 

@@ -64,7 +64,8 @@ impl Writer {
             return Err(FsError::new(Code::Invalid, text));
         }
         let available = store.statfs()?.available;
-        let reserve = store.inner.options.reserve;
+        let is_metadata = super::METADATA_INODES.contains(&name.ino.0);
+        let reserve = store.inner.options.reserve / if is_metadata { 2 } else { 1 };
         if available < len.saturating_add(reserve) && !store.is_admitted(name, len) {
             let text = format!(
                 "no space left for object {} of {len} bytes: {available} are available, \

@@ -38,7 +38,7 @@ pub fn joined(options: &Options) -> Result<Options> {
         } else if let [server] = &cluster.names[..]
             && cluster.role == Role::Store
             && options.authentication == Authentication::Default
-            && !datadir::is_secured(data)?
+            && !data.join(datadir::SECURITY).exists()
             && !conversion::has_had_store(data)
         {
             when_reachable(|| {

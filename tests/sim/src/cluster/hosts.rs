@@ -16,6 +16,7 @@ use dfs_server::cluster::{Cluster, Plan, Replicas, storage};
 use dfs_server::coordination::{LeaderLease, Oracle};
 use dfs_server::gc::{Collector, QUARANTINE_RETENTION};
 use dfs_server::identity::IdentityRecords;
+use dfs_server::nameserver::committer::CopyPolicy;
 use dfs_server::nameserver::{NameServer, Settings};
 use dfs_server::storage::metadata::MemoryStore;
 use dfs_server::storage::objects::Objects;
@@ -85,6 +86,7 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     let settings = Settings { followed: true, ..server::settings() };
     let server = NameServer::start_with(database, objects, clock, settings)?;
     site.running.serves(&server);
+    server.activity.copy.set_policy(CopyPolicy { is_synchronous: true, ..CopyPolicy::default() });
     dfs_threads::spawn(server.clone().run_timers());
     if let Some(reason) = rolled_back {
         server.history.suspend_deletion(&reason).await?;
