@@ -22,7 +22,10 @@ def start_services(db: Machine) -> None:
     db.type("cd / && install -d -o postgres /srv/pg")
     db.type(f"{POSTGRESQL}/initdb --no-sync --auth=trust --encoding=UTF8 /srv/pg")
     db.type("echo 'host all all 192.0.2.0/24 trust' >>/srv/pg/pg_hba.conf")
-    db.type(f"{POSTGRESQL}/pg_ctl start -D /srv/pg -l /srv/pg/log -t 180 -o '-h 0.0.0.0 -k /tmp'")
+    files = "-keyout /srv/pg/server.key -out /srv/pg/server.crt"
+    db.type(f"runuser -u postgres -- openssl req -x509 -nodes -subj /CN=db {files} 2>/dev/null")
+    options = "-o '-h 0.0.0.0 -k /tmp -c ssl=on'"
+    db.type(f"{POSTGRESQL}/pg_ctl start -D /srv/pg -l /srv/pg/log -t 180 {options}")
     db.type(f"{POSTGRESQL}/createuser -h /tmp dfs && {POSTGRESQL}/createdb -h /tmp -O dfs dfs")
 
 

@@ -8,6 +8,8 @@ from typing import Any
 import crc32c
 import pytest
 from kazoo.client import KazooClient
+from kazoo.exceptions import NoAuthError
+from kazoo.security import make_acl
 
 from conftest import new_site
 from servers import POSTGRESQL, ZOOKEEPER, MockLeader, Site, until
@@ -116,7 +118,19 @@ def checksum(text: str) -> str:
     return f"{crc32c.crc32c(text.encode()):08x}"
 
 
+def test_with_authentication_the_path_is_read_only_for_others(site: Site, nodes: Nodes) -> None:
+    site.run("dfs-server", "secure", "--data", site.directory / "names")
+    site.name_server(1, nodes.flag, "--metadata", nodes.metadata)
+    until("the name server listens", lambda: site.leader in site.log("names"))
+    assert nodes.get("leader").startswith(site.leader)
+    for name in "leader", "minver", "new":
+        with pytest.raises(NoAuthError):
+            nodes.put(name, "1000")
+
+
 def test_with_authentication_only_the_leader_raises_minver(site: Site, nodes: Nodes) -> None:
+    # The name server keeps an administrator's ACL, which here admits the test.
+    nodes.client.create(nodes.path, acl=[make_acl("ip", "127.0.0.1", all=True)])
     site.run("dfs-server", "secure", "--data", site.directory / "names")
     site.name_server(1, nodes.flag, "--metadata", nodes.metadata)
     until("the name server listens", lambda: site.leader in site.log("names"))

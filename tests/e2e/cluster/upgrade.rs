@@ -150,10 +150,13 @@ impl<'w> Cluster<'w> {
         }
         self.fail_over("failover with new stores");
         self.upgrade_standby();
-        self.fail_over("failover to the new release");
-        self.fail_over("failover back to the previous release");
-        self.fail_over("failover to the new release again");
-        self.upgrade_standby();
+        // With authentication, a leader of this release closes the ZooKeeper path to earlier ones.
+        if !is_secured(&self.names[0]) {
+            self.fail_over("failover to the new release");
+            self.fail_over("failover back to the previous release");
+        }
+        self.replace_leader(Some(&current_release()));
+        self.verify("the leader is upgraded");
         self.fail_over("failover within the new release");
     }
 
@@ -182,11 +185,15 @@ impl<'w> Cluster<'w> {
 
     /// Kills the leader and starts it again as the standby.
     fn fail_over(&mut self, stage: &str) {
+        self.replace_leader(None);
+        self.verify(stage);
+    }
+
+    fn replace_leader(&mut self, release: Option<&Path>) {
         self.names[0].kill();
         self.names.swap(0, 1);
         wait::until_true(STEP, "a leader", || TcpStream::connect(self.names[0].address()).is_ok());
-        self.restart_standby(None);
-        self.verify(stage);
+        self.restart_standby(release);
     }
 
     /// Starts the stopped standby, from another release if one is given.

@@ -4,8 +4,8 @@ use super::{Context, failed, outcomes, passed};
 use dfs_proto::v1::{HealthCheck, StoreCondition, StoreInfo};
 use std::collections::BTreeSet;
 
-const DOWN_HINT: &str = "start the missing file stores, or give one up with `dfs stores drain`; \
-                         one that is running logs why it cannot join";
+const DOWN_HINT: &str = "start the missing file stores, or give one up with `dfs stores drain` \
+                         and lower --num-file-servers; one that is running logs why it cannot join";
 const READ_ONLY_HINT: &str = "a read-only store still serves reads; repair its disk";
 
 pub(super) fn check(context: &Context<'_>) -> Option<HealthCheck> {

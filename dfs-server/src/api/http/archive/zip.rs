@@ -235,6 +235,8 @@ fn archive_is_read_from_its_index_whatever_the_sizes_and_the_pieces() {
             (archive.by_name(&format!("\u{fc}:{size}")).unwrap(), Vec::new());
         file.read_to_end(&mut read).unwrap();
         assert!(read == data[..size] && file.unix_mode() == Some(0o100_640), "{size}");
+        let is_deflated = file.compression() == ::zip::CompressionMethod::Deflated;
+        assert_eq!(is_deflated, size > 0, "a streaming reader finds the end of the data");
     }
     let mut short = ZipStream::default();
     assert!(short.start(entry("a".into(), 1)) && !short.start(entry("b".into(), 0)));

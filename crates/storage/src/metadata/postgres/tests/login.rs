@@ -48,6 +48,8 @@ fn secured() -> Server {
     certificate(directory, "legacy", "localhost", Some(""));
     certificate(directory, "modern", "localhost", Some("-extfile names"));
     certificate(directory, "client", "certified", Some(""));
+    // Version 13 has another default.
+    sql(&url, "ALTER ROLE postgres SET password_encryption = 'scram-sha-256'");
     for role in ["encrypted", "plain", "certified", "guarded"] {
         sql(&url, &format!("CREATE ROLE {role} LOGIN PASSWORD 'sesame'"));
     }
@@ -91,12 +93,12 @@ fn sslmode_decides_about_encryption_and_verification_as_in_libpq() {
     check(
         &server,
         &[
-            ("user=encrypted sslmode=disable", "no encryption"),
+            ("user=encrypted sslmode=disable", "no pg_hba.conf entry"),
             ("user=encrypted sslmode=allow", ""),
             ("user=encrypted", ""),
             ("user=plain sslmode=prefer", ""),
             ("user=encrypted sslmode=require", ""),
-            ("user=plain sslmode=require", "SSL encryption"),
+            ("user=plain sslmode=require", "no pg_hba.conf entry"),
             ("user=encrypted sslmode=require sslrootcert=@ca.crt", "certificate"),
             ("user=encrypted sslmode=verify-ca sslrootcert=@own.crt", ""),
             ("user=encrypted sslmode=verify-ca sslrootcert=@absent", "cannot use sslrootcert"),
