@@ -335,6 +335,27 @@ fn regression_last_of_three_stores_acknowledges_nothing_but_the_last_of_two_does
 }
 
 #[test]
+fn regression_killed_writer_ends_while_its_relayed_data_waits_for_the_stores() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let stores = [2, 3].map(|count| {
+            let store = store(w, &server, &format!("store{count}"));
+            until_metric(&server, &format!("dfs_stores {count}"));
+            store
+        });
+        let mount = w.mount(&server, "local");
+        stores.iter().for_each(Server::kill);
+        let mut writer = Running::start(sync(&mount, "file", 1 << 20));
+        wait::until_true(STEP, "the data is written", || {
+            fs::metadata(mount.at("file")).is_ok_and(|file| file.len() == 1 << 20)
+        });
+        writer.signal(nix::sys::signal::Signal::SIGKILL);
+        writer.end_within(STEP / 3);
+        stores[0].start();
+    });
+}
+
+#[test]
 fn regression_fsync_of_a_new_empty_file_with_a_time_reaches_the_store() {
     world::run(LIMIT, |w| {
         w.lengthen_deadlines();

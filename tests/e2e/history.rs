@@ -383,10 +383,11 @@ fn regression_scrub_repairs_the_replicas_of_the_trash() {
         let script = "
             head -c 200K /dev/urandom > f; dfs put f /; dfs rm /f
             is_freed() { dfs scrub | grep '^1 files'; }
-            eventually is_freed; eventually cmp one/objects/??/??/* two/objects/??/??/*
-            dd if=/dev/zero of=$(echo one/objects/??/??/*) count=1 conv=notrunc
+            data() { find $1/objects/?? -type f -size +100k; }
+            eventually is_freed; cmp $(data one) $(data two)
+            dd if=/dev/zero of=$(data one) count=1 conv=notrunc
             dfs scrub 2>&1 | grep '/f: in the trash.*rewritten from'
-            cmp one/objects/??/??/* two/objects/??/??/*";
+            cmp $(data one) $(data two)";
         sh(w, &server, script);
     });
 }

@@ -107,7 +107,8 @@ impl Replicated for Replicas {
 
     fn is_full(&self) -> bool {
         let mut stores = self.registry().infos();
-        stores.retain(|store| !store.draining);
+        // A store that is down may have got room meanwhile.
+        stores.retain(|it| !it.draining && it.condition() != v1::StoreCondition::Unresponsive);
         let with_room = stores.iter().filter(|store| store.weight > 0).count();
         self.are_enough(stores.len()).is_ok() && self.are_enough(with_room).is_err()
     }

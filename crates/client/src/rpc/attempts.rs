@@ -81,6 +81,15 @@ impl<'a> Attempts<'a> {
         self.again(sid, if is_overtaken { Code::Retry(Duration::ZERO).into() } else { error }).await
     }
 
+    /// Like [`again`](Self::again), for an object. A server reports an outage of its file stores or
+    /// its bucket by asking for a pause, and a killed process must not wait for that.
+    pub(super) async fn transfer_again(&mut self, sid: u64, error: FsError) -> Result<()> {
+        if matches!(error.code, Code::Retry(after) if !after.is_zero()) {
+            self.rpc.set_progressing(false);
+        }
+        self.again(sid, error).await
+    }
+
     /// An attempt in session `sid` failed. Returns when the next one is due, or fails for good
     /// (PROTOCOL appendix A).
     pub(super) async fn again(&mut self, sid: u64, error: FsError) -> Result<()> {

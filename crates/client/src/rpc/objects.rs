@@ -171,7 +171,7 @@ impl Rpc {
                 Err(e) => e,
             };
             doubtful |= failure.code == Code::Unavailable;
-            attempts.again(identity.sid, failure).await?;
+            attempts.transfer_again(identity.sid, failure).await?;
         }
     }
 
@@ -235,7 +235,7 @@ impl Rpc {
             self.metrics.received_bytes.add(length(&pieces).saturating_sub(have));
             match read {
                 Ok(()) => return Ok(pieces),
-                Err(failure) => attempts.again(identity.sid, failure).await?,
+                Err(failure) => attempts.transfer_again(identity.sid, failure).await?,
             }
         }
     }

@@ -91,7 +91,8 @@ pub(super) fn metadata_copy(context: &Context<'_>) -> Option<HealthCheck> {
     let outcome = context.server.activity.outcomes.get(Task::MetadataCopy);
     let texts = (
         "the file stores have a current copy of the metadata",
-        "`dfs-server rebuild` would lose recent changes; check the file stores",
+        "fsync waits for it, or `dfs-server rebuild` would lose recent changes; check the file \
+         stores, or run `dfs gc --accept-history` if deletion is suspended",
     );
     Some(of_background("copy", texts, &outcome, context.server.clock.now()))
 }
