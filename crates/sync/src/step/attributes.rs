@@ -19,6 +19,11 @@ pub async fn sync_attrs(
     known: Option<&Record>,
     kept: SyncedAttrs,
 ) -> Result<Outcome, StepError> {
+    // Before the record names the server's entry, the journal may describe one that it has replaced.
+    let source = match here.state.kept.mode == kept.mode {
+        true => None,
+        false => Some(sides.permissions.remote_source(path, &there).await?),
+    };
     // Record the state first, so that an interrupted step leads to the same decision again.
     let before = known.map_or(here.state.kept, |known| known.stored.state.kept);
     sides.record_synchronized(path, &here, &there, before)?;
@@ -41,8 +46,7 @@ pub async fn sync_attrs(
     let (mut stamp, mut mode) = (here.stamp, here.mode);
     if here.state.kept != kept {
         let xattrs = xattrs.filter(|_| here.state.kept.xattrs != kept.xattrs);
-        if here.state.kept.mode != kept.mode {
-            let source = sides.permissions.remote_source(path, &there).await?;
+        if let Some(source) = source {
             mode = kept.mode & source.permitted_locally(&here.location.at())?;
         }
         if !here.location.set_attrs(SyncedAttrs { mode, ..kept }, xattrs.as_ref(), &here.stamp)? {

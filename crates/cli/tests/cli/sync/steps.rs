@@ -41,6 +41,18 @@ fn directories_become_equal_including_attributes() {
 }
 
 #[test]
+fn regression_directory_gets_the_mode_of_its_replacement_on_the_server() {
+    let world = World::new();
+    let a = Dir::new(&world, "a");
+    std::fs::create_dir(a.at("d")).unwrap();
+    std::fs::set_permissions(a.at("d"), Permissions::from_mode(0o750)).unwrap();
+    a.once();
+    ["rm -r d", "mkdir d", "chmod 755 d"].into_iter().for_each(|line| drop(world.ok(line)));
+    a.once();
+    assert_eq!(a.at("d").metadata().unwrap().permissions().mode() & 0o777, 0o755);
+}
+
+#[test]
 fn user_xattrs_are_synced_with_the_file() {
     let world = World::new();
     let (a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
