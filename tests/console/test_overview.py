@@ -73,13 +73,14 @@ def test_replication_shows_its_progress(site: Site, console: Console) -> None:
     def replicas() -> list[int]:
         return [store["copies"] for store in site.json("stores")["stores"]]
 
-    until("both stores have the copy of the metadata", lambda: replicas() == [1, 1])
+    # That is one record, and the last segment of the log.
+    until("both stores have the copy of the metadata", lambda: replicas() == [2, 2])
     site.write("file", random.randbytes(256 << 10))
-    until("both stores have the file too", lambda: replicas() == [2, 2])
+    until("both stores have the file too", lambda: replicas() == [3, 3])
     process.kill()
     console.page.goto(f"{site.link}#server")
     stores = console.card("File stores")
-    expect(stores).to_contain_text("2 replicas to create")
+    expect(stores).to_contain_text("3 replicas to create")
     progress = stores.get_by_role("progressbar", name="Replication")
     expect(progress).to_have_js_property("position", 0.5)
     site.start_store()

@@ -111,7 +111,7 @@ fn file_system_without_authentication_starts_only_after_a_choice() {
         let refusals = format!(
             "fails '--secure.*--no-authentication' dfs-server --data data --listen {0}
              fails '--join.*--no-authentication' \\
-                 dfs-server --data store --listen {0} --role store --name-server {0}
+                 dfs-server --data store --listen {0} --role store --name-server 192.0.2.1
              test ! -e data/security",
             free_address()
         );

@@ -131,6 +131,9 @@ fn regression_daemon_of_an_earlier_mount_with_the_same_device_is_not_asked() {
 #[test]
 fn asked_mount_replies_only_to_root_and_mount_owner() {
     world::run(LIMIT, |w| {
+        // Another test's daemon can outlive its mount, and would answer for the same device number.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        shell::script(LIMIT, w.dir(), "ip link set lo up");
         let server = w.server();
         let mut mount = w.mount(&server, "a");
         // Other users may not have access to the build directory.
@@ -150,7 +153,8 @@ fn asked_mount_replies_only_to_root_and_mount_owner() {
 
         // A dead daemon's socket refuses connections and does not obstruct the next daemon.
         mount.kill();
-        assert!(status(&mount)["error"].is_string());
+        let dead = status(&mount);
+        assert!(dead["error"].is_string(), "{dead}");
         mount.again();
         assert!(status(&mount)["pid"].is_number());
         w.say("another user gets a clear error");
