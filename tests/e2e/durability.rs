@@ -214,6 +214,27 @@ fn server_with_a_bucket_loses_its_disk() {
 }
 
 #[test]
+fn fsync_uploads_one_segment() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").env(DEFAULT_TIMERS).start();
+        let mount = w.mount(&server, "a");
+        let segments_after = |names: std::ops::Range<u32>| {
+            for name in names {
+                assert!(
+                    shell::output_within(STEP, sync(&mount, &name.to_string(), 1)).status.success()
+                );
+            }
+            site.s3.keys("/metadata/log/")
+        };
+        let before = segments_after(0..1);
+        let added = segments_after(1..21).iter().filter(|key| !before.contains(key)).count();
+        // The periodic update, every 20 s, may add a few.
+        assert!((20..=24).contains(&added), "{added} segments for 20 calls");
+    });
+}
+
+#[test]
 fn server_with_a_bucket_loses_its_database() {
     world::run(LIMIT, |w| {
         let (mut database, site) = (postgresql::Server::start(), Site::start(w));

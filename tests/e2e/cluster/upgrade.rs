@@ -87,7 +87,12 @@ pub struct Cluster<'w> {
 }
 
 fn name_server<'w>(w: &'w World, engines: &Engines, name: &str, from: &Path) -> ServerBuilder<'w> {
-    engines.name_server(w, name).programs(from).env(TIMERS)
+    let settings = w.dir().join("zookeeper");
+    let builder = engines.name_server(w, name).programs(from).env(TIMERS);
+    match settings.exists() {
+        true => builder.env(("DFS_ZOOKEEPER_DIR", settings.to_str().unwrap())),
+        false => builder,
+    }
 }
 
 fn store<'w>(w: &'w World, engines: &Engines, n: usize, from: &Path) -> ServerBuilder<'w> {
@@ -150,8 +155,9 @@ impl<'w> Cluster<'w> {
         }
         self.fail_over("failover with new stores");
         self.upgrade_standby();
-        // With authentication, a leader of this release closes the ZooKeeper path to earlier ones.
-        if !is_secured(&self.names[0]) {
+        // With authentication, a leader of this release closes the ZooKeeper path to earlier ones,
+        // unless they have a password.
+        if !is_secured(&self.names[0]) || self.w.dir().join("zookeeper/auth").exists() {
             self.fail_over("failover to the new release");
             self.fail_over("failover back to the previous release");
         }
@@ -239,9 +245,23 @@ fn upgrade_of_a_cluster_one_process_at_a_time_loses_nothing() {
 #[test]
 #[ignore = "long: run by `scripts/test upgrade`"]
 fn upgrade_of_an_authenticated_cluster_keeps_its_members_and_revocations() {
-    world::run(LIMIT, |w| {
+    upgrade_with_authentication("");
+}
+
+#[test]
+#[ignore = "long: run by `scripts/test upgrade`"]
+fn upgrade_of_an_authenticated_cluster_with_a_zookeeper_password_can_fail_back() {
+    upgrade_with_authentication("mkdir zookeeper; echo dfs:sesame >zookeeper/auth");
+}
+
+fn upgrade_with_authentication(setup: &'static str) {
+    world::run(LIMIT, move |w| {
         run(w, &previous_release().join("dfs-server"), "secure --data first");
-        shell::script(STEP, w.dir(), "mkdir second; cp -a first/security second/");
+        shell::script(
+            STEP,
+            w.dir(),
+            &format!("mkdir second; cp -a first/security second/; {setup}"),
+        );
         Cluster::start(w, &[], |_, _, _| {}).upgrade();
     });
 }

@@ -188,7 +188,11 @@ async fn win_election(
         let zookeeper = Arc::new(zookeeper(cluster).await);
         *candidacy.0.lock() = Arc::downgrade(&zookeeper);
         let key = fitness.standby_store().and_then(|store| store.cookie_key());
-        Box::pin(authenticate(&zookeeper, data.path(), key)).await;
+        if let Err(error) = Box::pin(authenticate(&zookeeper, data.path(), key)).await {
+            tracing::warn!(%error, "cannot log in to ZooKeeper");
+            sleep(PAUSE).await;
+            continue;
+        }
         Box::pin(record_address(&zookeeper, &service)).await;
         let led = tokio::select! {
             led = zookeeper.lead(&service, &host, stands_by) => led,
@@ -230,13 +234,16 @@ async fn win_election(
 
 /// With authentication, logs in to ZooKeeper with two secrets: the key of the CA, and that of the
 /// file system if there is one. Either is enough, so the path outlives the loss of the other.
-async fn authenticate(zookeeper: &ZooKeeper, data: &Path, key: Option<[u8; 16]>) {
-    let Some(authority) = failover::authority_key(data) else { return };
+async fn authenticate(
+    zookeeper: &ZooKeeper,
+    data: &Path,
+    key: Option<[u8; 16]>,
+) -> dfs_core::Result<()> {
+    let Some(authority) = failover::authority_key(data) else { return Ok(()) };
     for secret in [Some(authority), key.map(Vec::from)].into_iter().flatten() {
-        if let Err(error) = Box::pin(zookeeper.authenticate(&secret)).await {
-            tracing::warn!(%error, "cannot log in to ZooKeeper");
-        }
+        Box::pin(zookeeper.authenticate(&secret)).await?;
     }
+    Ok(())
 }
 
 /// With authentication, closes the path to all who have neither secret of this leader.
@@ -244,7 +251,7 @@ pub async fn protect_path(leading: &Leadership, server: &NameServer, data: &Data
     if let Oracle::Shared(zookeeper) = &leading.oracle
         && data.is_secured()?
     {
-        authenticate(zookeeper, data.path(), Some(server.cookie_key())).await;
+        authenticate(zookeeper, data.path(), Some(server.cookie_key())).await?;
         zookeeper.restrict().await?;
     }
     Ok(())
@@ -285,8 +292,10 @@ pub(super) async fn listed_while<T>(options: &Options, wait: impl Future<Output 
         if let Some(cluster) = &options.cluster.oracle {
             sleep(REFRESH).await;
             let zookeeper = Arc::new(zookeeper(cluster).await);
-            authenticate(&zookeeper, &options.data, None).await;
-            record_address(&zookeeper, &address(options)).await;
+            match authenticate(&zookeeper, &options.data, None).await {
+                Ok(()) => record_address(&zookeeper, &address(options)).await,
+                Err(error) => tracing::warn!(%error, "cannot log in to ZooKeeper"),
+            }
         }
         pending::<Infallible>().await
     };

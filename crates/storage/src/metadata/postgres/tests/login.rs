@@ -90,15 +90,20 @@ fn sslmode_decides_about_encryption_and_verification_as_in_libpq() {
     check(&server, &[("user=postgres sslmode=require", "does not support TLS")]);
     serve_tls(&mut server, "own", "TLSv1.3");
     let full = "user=encrypted sslmode=verify-full";
+    let (plain_text, encrypted) =
+        match sql(&server.database(), "SHOW server_version").starts_with("13") {
+            true => ("SSL off", "SSL on"),
+            false => ("no encryption", "SSL encryption"),
+        };
     check(
         &server,
         &[
-            ("user=encrypted sslmode=disable", "no pg_hba.conf entry"),
+            ("user=encrypted sslmode=disable", plain_text),
             ("user=encrypted sslmode=allow", ""),
             ("user=encrypted", ""),
             ("user=plain sslmode=prefer", ""),
             ("user=encrypted sslmode=require", ""),
-            ("user=plain sslmode=require", "no pg_hba.conf entry"),
+            ("user=plain sslmode=require", encrypted),
             ("user=encrypted sslmode=require sslrootcert=@ca.crt", "certificate"),
             ("user=encrypted sslmode=verify-ca sslrootcert=@own.crt", ""),
             ("user=encrypted sslmode=verify-ca sslrootcert=@absent", "cannot use sslrootcert"),
